@@ -5,4 +5,4 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parent.parent
 
-sys.path.insert(0, str(ROOT / "tests"))  # for the lab
+sys.path.insert(0, str(ROOT / "tests"))  # for the helpers that some parts share with the tests

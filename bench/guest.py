@@ -26,7 +26,7 @@ POLL_INTERVAL = 1.0
 
 def measure_in_guest(module: str, program: Path) -> dict[str, Any]:
     """The result that ``module`` passes to ``report``. Its other output is printed as it arrives."""
-    for directory in ("src", "bench", "tests/lab"):  # or the guest would compile them
+    for directory in ("src", "bench", "lab"):  # or the guest would compile them
         compileall.compile_dir(ROOT / directory, quiet=1)
     environment = "LAB_SLOWNESS=10", f"SMOKE={SMOKE:d}", f"PATH={os.environ['PATH']}"
     in_guest = "env", *environment, sys.executable, "-u", "-m", module, program

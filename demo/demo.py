@@ -14,18 +14,15 @@ import time
 from ipaddress import IPv4Address
 from pathlib import Path
 
-ROOT = Path(__file__).resolve().parents[1]
-sys.path[:0] = [str(ROOT / "tests"), str(ROOT / "demo")]
+import user_namespace
+from presentation import SYSTEM, Demo, Stage, run_demo
+from simulated_demo import run_simulation
 
-import user_namespace  # noqa: E402
-from presentation import SYSTEM, Demo, Stage, run_demo  # noqa: E402
-from simulated_demo import run_simulation  # noqa: E402
+from lab import Container, Host, Lab, receive_all
+from lab.machine import has_link_kind, missing
+from tulle.host import kernel_features
 
-from lab import Container, Host, Lab, receive_all  # noqa: E402
-from lab.machine import has_link_kind, missing  # noqa: E402
-from tulle.host import kernel_features  # noqa: E402
-
-PROGRAMS = ROOT / "demo" / "programs"
+PROGRAMS = Path(__file__).with_name("programs")
 GROUP = "239.1.2.3"
 MESSAGES = 20
 LAPTOP = "10.99.0.50"

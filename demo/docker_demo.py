@@ -11,15 +11,12 @@ import sys
 from ipaddress import IPv4Address
 from pathlib import Path
 
-ROOT = Path(__file__).resolve().parents[1]
-sys.path[:0] = [str(ROOT / "tests"), str(ROOT / "demo")]
+from presentation import Demo, Stage, run_demo
 
-from presentation import Demo, Stage, run_demo  # noqa: E402
+from lab import Lab, firewalls
+from lab.engines import IMAGE, Engine, missing
 
-from lab import Lab, firewalls  # noqa: E402
-from lab.engines import IMAGE, Engine, missing  # noqa: E402
-
-COMPOSE = ROOT / "demo" / "compose"
+COMPOSE = Path(__file__).with_name("compose")
 ASKED = 40
 NETWORK = "app_default"
 

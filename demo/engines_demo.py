@@ -6,14 +6,10 @@ interruption.
 """
 
 import sys
-from pathlib import Path
 
-ROOT = Path(__file__).resolve().parents[1]
-sys.path[:0] = [str(ROOT / "tests"), str(ROOT / "demo")]
+from presentation import Demo, Stage, run_demo
 
-from presentation import Demo, Stage, run_demo  # noqa: E402
-
-from lab import Lab, engines, podman  # noqa: E402
+from lab import Lab, engines, podman
 
 IMAGE = engines.IMAGE
 DATABASE = "nc -ll -p 80 -e echo {}"

@@ -4,15 +4,11 @@ import json
 import shutil
 import socket
 import sys
-from pathlib import Path
 
-ROOT = Path(__file__).resolve().parent.parent
-sys.path[:0] = [str(ROOT / "tests"), str(ROOT / "demo")]
+from presentation import Demo, Stage, run_demo
 
-from presentation import Demo, Stage, run_demo  # noqa: E402
-
-from lab import Lab, machine  # noqa: E402
-from lab.kubernetes import Cluster, Pod  # noqa: E402
+from lab import Lab, machine
+from lab.kubernetes import Cluster, Pod
 
 POLICY = {
     "apiVersion": "networking.k8s.io/v1",

@@ -3,7 +3,6 @@
 import os
 import subprocess
 import sys
-from pathlib import Path
 from typing import NoReturn
 
 _PRIVATE_DIRECTORIES = """
@@ -17,7 +16,6 @@ exec "$@"
 _ENTER = ["unshare", "--map-root-user", "--net", "--mount", "sh", "-ec", _PRIVATE_DIRECTORIES, "sh"]
 _TRIAL = """
 import asyncio, sys
-sys.path.insert(0, sys.argv[1])
 from lab import machine
 from tulle.errors import UserError
 from tulle.host import kernel_features
@@ -32,7 +30,7 @@ except UserError as error:
 
 def obstacle() -> str:
     """Why real daemons cannot run in a user namespace here; "" if they can."""
-    command = [*_ENTER, sys.executable, "-c", _TRIAL, str(Path(__file__).resolve().parents[1] / "tests")]
+    command = [*_ENTER, sys.executable, "-c", _TRIAL]
     try:
         trial = subprocess.run(command, capture_output=True, text=True, check=False)
     except FileNotFoundError:

@@ -6,6 +6,7 @@ from itertools import islice
 from pathlib import Path
 
 import pytest
+
 from bench import requirements, results
 from bench.headlines import BEGIN, END, with_headlines
 from bench.page import page, pages

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from lab import Host, Lab, wait_until
-from lab.families import also_over_ipv6
+from testlib.families import also_over_ipv6
 
 
 def test_detach_takes_an_interface_that_the_container_has_changed(pair: list[Host]) -> None:

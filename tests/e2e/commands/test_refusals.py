@@ -6,9 +6,9 @@ from collections import Counter
 import pytest
 
 from lab import Host, Lab, Mode, wait_until
-from lab.families import also_over_ipv6
 from lab.host import tulle_program
 from lab.mode import INIT
+from testlib.families import also_over_ipv6
 from testlib.problem_codes import provoked
 from tulle.problems import Code
 

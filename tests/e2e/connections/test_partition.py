@@ -3,7 +3,7 @@
 from ipaddress import IPv4Address
 
 from lab import Host, Lab, wait_until
-from lab.families import also_over_ipv6
+from testlib.families import also_over_ipv6
 
 
 def live(host: Host, tag: str) -> set[IPv4Address]:

@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 
 from lab import Host, Lab, Mode, wait_until
-from lab.families import also_over_ipv6
 from lab.mode import INIT
+from testlib.families import also_over_ipv6
 from testlib.problem_codes import provoked
 from tulle.membership.invitation import Invitation
 from tulle.mesh.peername import PeerName

@@ -9,7 +9,7 @@ import pytest
 from reported import forget_peers, saved_peers
 
 from lab import Host, Lab, Mode, receive_all, wait_until
-from lab.families import also_over_ipv6
+from testlib.families import also_over_ipv6
 from tulle.mesh.outages import NOTICE, RESTART
 
 pytestmark = pytest.mark.mode(Mode.KERNEL_PATH)  # traffic must flow while a daemon is down

@@ -7,7 +7,7 @@ import threading
 import pytest
 
 from lab import Container, Host, Lab, Mode, wait_until
-from lab.families import also_over_ipv6
+from testlib.families import also_over_ipv6
 
 pytestmark = [pytest.mark.wireguard, pytest.mark.mode(Mode.VXLAN)]
 

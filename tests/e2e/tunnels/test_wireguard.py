@@ -8,9 +8,9 @@ from reported import saved_peers
 from e2e.wireguard_lab import FULL_SIZE, PASSWORD, transports
 from lab import Host, Lab, probe, wait_until
 from lab.container import Container
-from lab.families import also_over_ipv6
 from lab.nat import Kind, Nat
 from lab.wiretap import Wiretap
+from testlib.families import also_over_ipv6
 from tulle.host.wireguard.device import is_available
 from tulle.host.wireguard.netlink import Device, WireguardSocket
 from tulle.node.nat_traversal.agreement import public_key

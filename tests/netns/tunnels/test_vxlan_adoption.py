@@ -17,9 +17,9 @@ from unittest.mock import patch
 import pytest
 
 from lab import Lab, PingStream
-from lab.families import also_over_ipv6
 from lab.wait import wait_until
 from netns.vxlan_lab import BRIDGE, MTU, PORT, full_mesh, make_nodes, open_path, opened
+from testlib.families import also_over_ipv6
 from tulle.datapath.tables import ShortId, Tables, Tree
 from tulle.errors import UserError
 from tulle.host.bpf import layout

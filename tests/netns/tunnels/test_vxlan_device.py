@@ -10,10 +10,10 @@ import pytest
 
 from lab import Lab
 from lab.container import receive_all
-from lab.families import also_over_ipv6
 from lab.wait import wait_until
 from netns.vxlan_lab import BRIDGE, Node, connect, full_mesh, make_nodes, transfer
 from netns.vxlan_traffic import CHAIN, arrivals, count, meet, pings, send_raw
+from testlib.families import also_over_ipv6
 from tulle.datapath.echo import Echo, decode_reply
 from tulle.datapath.heartbeat import encode as heartbeat
 from tulle.datapath.tables import Hop, ShortId, Tables, Tree

@@ -15,7 +15,6 @@ from collections.abc import Sequence
 import pytest
 
 from lab import Container, Host, Lab, probe, wait_until
-from lab.families import also_over_ipv6
 from lab.lab import FAST_PATH
 from lab.namespace import run
 from lab.wiretap import Wiretap
@@ -34,6 +33,7 @@ from netns.vxlan_lab import (
     transfer,
 )
 from netns.wireguard_tunnels import make_encrypted
+from testlib.families import also_over_ipv6
 from tulle.datapath.tables import Tables
 from tulle.host.bpf import hook_order
 from tulle.host.bpf.filters import Direction

@@ -37,7 +37,7 @@ from lab.engines import EngineHost, remove_engine
 from lab.nat import Nat
 from lab.switch import Switch
 
-ROOT = Path(__file__).parents[2]
+ROOT = Path(__file__).parents[1]
 DAEMONSET = "/apis/apps/v1/namespaces/kube-system/daemonsets/tulle"
 PLUGINS = Path("/usr/lib/cni")
 IMAGE = "lab.invalid/busybox:1"

@@ -7,7 +7,7 @@ from pathlib import Path
 from lab.lab import Lab
 from lab.nat import Kind, Nat
 
-_PAGE = Path(__file__).parents[2] / "docs/kubernetes.md"
+_PAGE = Path(__file__).parents[1] / "docs/kubernetes.md"
 
 
 def _guide() -> str:

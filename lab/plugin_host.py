@@ -3,8 +3,6 @@
 import json
 from typing import Any
 
-import pytest
-
 from lab.engines import EngineHost
 from lab.namespace import CommandFailed
 
@@ -50,7 +48,10 @@ class PluginHost(EngineHost):
 
     def cni_error(self, command: str, plugin: Any, **words: str) -> Any:
         """The error with which a call fails, as the runtime reads it."""
-        with pytest.raises(CommandFailed) as failed:
-            self.cni(command, plugin, **words)
-        assert not failed.value.stderr
-        return json.loads(failed.value.stdout)
+        try:
+            result = self.cni(command, plugin, **words)
+        except CommandFailed as failed:
+            if failed.stderr:
+                raise
+            return json.loads(failed.stdout)
+        raise AssertionError(f"{command} succeeded: {result}")

@@ -3,12 +3,11 @@
 import fcntl
 import subprocess
 from pathlib import Path
-
-import pytest
+from unittest import SkipTest
 
 from lab.probe import CLONE_LACKS
 
-_ROOT = Path(__file__).resolve().parents[2]
+_ROOT = Path(__file__).resolve().parents[1]
 _UNPACKED = _ROOT / "build" / "released-sources"
 
 
@@ -26,7 +25,7 @@ def released_source(commit: str) -> Path:
         if not (directory / "complete").exists():
             archive = subprocess.run(["git", "archive", commit, "src"], cwd=_ROOT, capture_output=True)
             if archive.returncode != 0:
-                pytest.skip(f"{CLONE_LACKS}the commit {commit}: {archive.stderr.decode().strip()}")
+                raise SkipTest(f"{CLONE_LACKS}the commit {commit}: {archive.stderr.decode().strip()}")
             subprocess.run(["tar", "--extract", "--directory", directory], input=archive.stdout, check=True)
             (directory / "complete").touch()
     return directory / "src"

@@ -9,10 +9,6 @@ import os
 import shutil
 import subprocess
 import sys
-from pathlib import Path
-
-if __name__ == "__main__":
-    sys.path.insert(0, str(Path(__file__).parents[1]))
 
 from lab.engines import remove_engine
 from lab.namespace import Namespace
@@ -27,7 +23,7 @@ class Reaper:
 
     def __init__(self) -> None:
         self._made: list[str] = []
-        command = ["sh", "-c", _WATCH, "reaper", sys.executable, "-W", "error", __file__]
+        command = ["sh", "-c", _WATCH, "reaper", sys.executable, "-P", "-W", "error", __file__]
         self._process = subprocess.Popen(command, stdin=subprocess.PIPE, text=True, start_new_session=True)
 
     def remember(self, kind: str, name: str) -> None:

@@ -20,7 +20,7 @@ from lab.wait import wait_until
 if TYPE_CHECKING:
     from lab.lab import Lab
 
-REPOSITORY = Path(__file__).parents[2]
+REPOSITORY = Path(__file__).parents[1]
 PACKAGES = ("systemd", "netbase", "iproute2", "iputils-ping")
 BOOT = Path(__file__).with_name("boot-debian")
 

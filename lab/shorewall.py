@@ -8,7 +8,7 @@ from pathlib import Path
 
 from lab.engines import EngineHost
 
-_UNPACK = Path(__file__).resolve().parents[2] / "scripts/unpack-debian"
+_UNPACK = Path(__file__).resolve().parents[1] / "scripts/unpack-debian"
 
 
 def start_shorewall(host: EngineHost) -> None:

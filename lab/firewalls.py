@@ -15,7 +15,7 @@ from lab.wait import wait_until
 PYTHON = "/usr/bin/python3"
 """Debian's, for which the modules of these programs are."""
 
-_SCRIPTS = Path(__file__).resolve().parents[2] / "scripts"
+_SCRIPTS = Path(__file__).resolve().parents[1] / "scripts"
 _MODULES = "usr/lib/python3/dist-packages"
 _BUS = """<busconfig><type>system</type><listen>unix:path={socket}</listen><auth>EXTERNAL</auth>
 <policy context="default"><allow user="*"/><allow own="*"/><allow send_destination="*"/>

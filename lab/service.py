@@ -11,7 +11,7 @@ from pathlib import Path
 
 from lab.mode import Mode
 
-_UNIT = Path(__file__).resolve().parents[2] / "src" / "tulle" / "systemd" / "tulle.service"
+_UNIT = Path(__file__).resolve().parents[1] / "src" / "tulle" / "systemd" / "tulle.service"
 
 
 def settings(arguments: Sequence[object], mode: Mode, token: str | None) -> dict[str, str]:

@@ -163,7 +163,7 @@ class CniHost(PodmanHost, ContainerdHost):
 @functools.cache
 def unpacked(packages: str = _NEWEST) -> Path:
     """The directory of packages of Debian's newest release, unpacked once."""
-    script = Path(__file__).parents[2] / "scripts" / "unpack-debian"
+    script = Path(__file__).parents[1] / "scripts" / "unpack-debian"
     first, *others = packages.split()
     done = run([script, "sid", first, first, *others], timeout=600)
     return Path(done.stdout.strip()).parent

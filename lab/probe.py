@@ -1,6 +1,6 @@
-"""Skips for what a machine cannot do; kept apart, so that the lab itself needs no pytest."""
+"""Skips for what a machine cannot do. pytest accepts unittest's exception, so the lab does not need it."""
 
-import pytest
+from unittest import SkipTest
 
 from lab import machine
 
@@ -14,4 +14,4 @@ ACCEPTED_IN_CI = (KERNEL_LACKS, CLONE_LACKS, GUEST_ONLY)
 def require_link_kind(kind: str, *options: str) -> None:
     """Skip the calling test when the kernel cannot make such a network device."""
     if not machine.has_link_kind(kind, *options):
-        pytest.skip(f"{KERNEL_LACKS}network devices of type {kind}")
+        raise SkipTest(f"{KERNEL_LACKS}network devices of type {kind}")
