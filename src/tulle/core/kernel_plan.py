@@ -37,7 +37,6 @@ def kernel_plan(
             wireguard=device_name(options.bridge) if wireguard.has_device else "",
             has_pods=options.kubernetes,
             non_masquerade_subnets=options.non_masquerade_subnets,
-            enforces_allowlists=options.enforce_allowlists or not options.is_upgraded,
             api_port=api.port if isinstance(api, TcpAddress) and not api.local_only else None,
             has_host_access=not options.no_host_access and options.ipalloc_range is not None,
             mtu=options.mtu,

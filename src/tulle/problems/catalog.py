@@ -139,16 +139,6 @@ class Code(Enum):
         "The packet mark of another process, such as a VPN, looks like tulle's, and is routed to containers.",
         "Configure another mark in that process, such as `FwMark` for WireGuard.",
     )
-    MESH_PORT_UNRESTRICTED = (
-        Severity.WARNING,
-        "A firewall rule allows tulle's port for some sources, but this upgraded host opens it to all.",
-        "Allow all your hosts and VPN clients, and then run `tulle set --enforce-allowlists`.",
-    )
-    EGRESS_UNRESTRICTED = (
-        Severity.WARNING,
-        "A forward chain allows only some egress, but tulle's containers on this upgraded host have all.",
-        "Let the accept rules match tulle's bridge, and then run `tulle set --enforce-allowlists`.",
-    )
     HOST_NOT_ALLOWED = (
         Severity.WARNING,
         "This host's firewall allows tulle's port only for some sources, and another host is not among them.",
@@ -507,11 +497,6 @@ class Code(Enum):
         Severity.INFO,
         "Other hosts have `--published-addresses`, but this host opens published ports on all its addresses.",
         "Run `tulle set --published-addresses ADDRESS` here. The value `0.0.0.0/0,::/0` keeps all addresses.",
-    )
-    POLICY_BYPASSED = (
-        Severity.INFO,
-        "A container from before version 0.16 has Docker's `ports`, to which its allow rules do not apply.",
-        "Recreate it. First add a rule for its external clients, such as `outside:PORT`, if it has any.",
     )
     PORT_CONFLICT = (
         Severity.WARNING,

@@ -1,5 +1,6 @@
 """A container with the label ``tulle.allow`` accepts only what that allows, in all circumstances."""
 
+import json
 from collections.abc import Generator
 from contextlib import closing
 
@@ -9,11 +10,8 @@ from e2e.user_space_hosts import WITHOUT_BPF
 from lab import Host, Lab, wait_until
 from lab.engines import IMAGE, Engine, engines, joined_engines
 from lab.reach import ANSWERED, RESET, attempt, is_allowed
-from testlib.advice import followed
-from tulle.core.containers import pre_upgrade
 from tulle.events import Save
 from tulle.host.state.store import STATE_FILE, Store
-from tulle.problems import Code
 
 pytestmark = pytest.mark.slow
 
@@ -133,22 +131,18 @@ def test_a_service_of_the_own_project_means_only_that_project(shared: tuple[Engi
     engine.docker("rm", "--force", "blog-web-1", "blog-job-1", "shop-db-1", "shop-web-1")
 
 
-def test_a_container_from_before_the_upgrade_keeps_its_clients_until_it_is_recreated(lab: Lab) -> None:
+def test_a_command_closes_the_ports_of_a_container_that_0_16_exempted(lab: Lab) -> None:
     (engine,), stranger = joined_engines(lab, 1), lab.host()
-    host, options = engine.host, ("-l", f"{LABEL}=web:5432", "-p", "5432:5432")
-    serve(engine, "db", *options)
-    wait_until(lambda: attempt(stranger, host.address, 5432) == RESET)
+    host = engine.host
+    serve(engine, "db", "-p", "5432:5432")
+    exempted = json.dumps([engine.inspect("db")["Id"]]).encode()
     host.stop()
     with closing(Store(host.state / STATE_FILE)) as store:
-        store.commit([Save(pre_upgrade.KIND, pre_upgrade.KEY, None)])
+        store.commit([Save("daemon", "containers-before-0.16", exempted)])
     host.relaunch()
-    engine.docker("restart", "db")
     assert is_allowed(stranger, host.address, 5432)
-    with followed(Code.POLICY_BYPASSED, host.report, "db is from before version 0.16") as advice:
-        advice.run(engine, "docker stop")
-    engine.docker("rm", "db")
-    serve(engine, "db", *options)
-    wait_until(lambda: attempt(stranger, host.address, 5432) == RESET)
+    host.tulle("policy", "add", "db", "nobody")
+    assert attempt(stranger, host.address, 5432) == RESET
 
 
 def test_a_host_without_ebpf_starts_no_container_with_rules_or_an_internet_gateway(lab: Lab) -> None:

@@ -1,7 +1,6 @@
 """An administrator's allowlists for the mesh port and egress hold, and ``status`` prints what they lack."""
 
 from collections.abc import Callable
-from dataclasses import replace
 from ipaddress import IPv4Interface
 
 import pytest
@@ -45,8 +44,8 @@ EGRESS_LISTS = {
 def problems(host: Namespace, run: Run, boxes: Boxes) -> Problems:
     """Changes the firewall beside a running daemon, and returns that daemon's problems."""
 
-    async def scenario(script: str, hosts: list[str], is_enforced: bool, is_exposed: bool) -> list[Problem]:
-        firewall = Firewall(replace(CONFIG, enforces_allowlists=is_enforced))
+    async def scenario(script: str, hosts: list[str], is_exposed: bool) -> list[Problem]:
+        firewall = Firewall(CONFIG)
         firewall.follow_needed_hosts(lambda: hosts)
         await firewall.start([Exposed(IPv4Interface("10.32.0.9/16"))] if is_exposed else [])
         await firewall.set_routed(ROUTED)
@@ -59,8 +58,8 @@ def problems(host: Namespace, run: Run, boxes: Boxes) -> Problems:
         assert remaining == []
         return [*reconciler.problems(), *firewall.problems()]
 
-    def after(script: str, *hosts: str, is_enforced: bool = True, is_exposed: bool = False) -> list[Problem]:
-        return run(scenario(script, list(hosts), is_enforced, is_exposed))
+    def after(script: str, *hosts: str, is_exposed: bool = False) -> list[Problem]:
+        return run(scenario(script, list(hosts), is_exposed))
 
     return after
 
@@ -158,25 +157,6 @@ def test_other_rules_are_no_list(
     with Echo(host, 6783):
         assert is_allowed(boxes["outside"], HERE, 6783, udp=True)
     assert is_allowed(boxes["front"], BANNED, 80)
-
-
-def test_an_upgraded_host_stays_open_until_the_user_switches(
-    host: Namespace, boxes: Boxes, problems: Problems
-) -> None:
-    line = provoked_alone(Code.MESH_PORT_UNRESTRICTED, problems(PORT_LISTS["nft"], is_enforced=False))
-    assert "`tulle set --enforce-allowlists`" in line
-    found = problems(EGRESS_LISTS["iptables"], OUTSIDE, is_enforced=False)
-    assert {problem.code for problem in found} == {Code.MESH_PORT_UNRESTRICTED, Code.EGRESS_UNRESTRICTED}
-    assert f"ip saddr {OUTSIDE} udp dport 6783 accept" in str(found[0])
-    with Echo(host, 6783):
-        assert is_allowed(boxes["outside"], HERE, 6783)
-    assert is_allowed(boxes["front"], BANNED, 80)
-
-
-@pytest.mark.parametrize(("is_upgraded", "is_set"), [(False, False), (True, False), (True, True)])
-def test_only_upgraded_hosts_need_the_option(is_upgraded: bool, is_set: bool) -> None:
-    options = replace(parse_options({}), is_upgraded=is_upgraded, enforce_allowlists=is_set)
-    assert kernel_plan(options, PeerName(1)).firewall.enforces_allowlists == (is_set or not is_upgraded)
 
 
 @pytest.mark.parametrize("flag", ["http_addr", "metrics_addr"])

@@ -42,8 +42,6 @@ class Cluster:
         self.lab, self.variants = lab, variants
         self.without_daemon: set[str] = set()
         self.drained: set[str] = set()
-        self.may_have_old_containers = False
-        """Whether containers may be from before 0.16, and so have ``ports`` that skip their allow rules."""
         self.partitioned = ""
         self.outside = add_name_server(lab)
         self._compose = run([_FIND_COMPOSE], timeout=600).stdout.strip()

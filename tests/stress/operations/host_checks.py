@@ -86,7 +86,7 @@ async def _check_status(model: Model, host: str) -> str:
     problems = await asyncio.to_thread(model.cluster.problems, host)
     texts = {code: text for code, text in problems.items() if code not in BUSY_MACHINE}
     if model.cluster.has_fault:
-        notes = {"host-drained", "policy-bypassed", "setting-ignored"}
+        notes = {"host-drained", "setting-ignored"}
         return "" if texts.keys() - notes else "reports no problem during a fault"
     required, possible = model.problems_from_commands(host)
     if split_networks(model.containers):
@@ -136,9 +136,6 @@ def _possible_problems(model: Model, host: str) -> set[str]:
         has_labels = container.published_port or container.allowed_names
         if container.host == host and container.pid and has_labels and not container.endpoints:
             possible.add("setting-unapplied")
-        refuses_outside = container.endpoints and not container.admits(["outside"])
-        if container.host == host and container.docker_port and refuses_outside:
-            possible.add("policy-bypassed")
         if container.host == host and container.docker_port and container.pid in model.interrupted_starts:
             possible.add("setting-ignored")  # its `ports` work, but arrive at a second address
     return possible

@@ -92,8 +92,7 @@ async def _check_docker_port(model: Model, container: Container) -> str:
     target = str(model.cluster.outside.path), address, container.docker_port
     if container.endpoints and not container.admits(["outside"]):
         responder = await probes.responder(*target, expected=False)
-        is_fine = not responder or (responder == container.id and model.cluster.may_have_old_containers)
-        return "" if is_fine else f"{model.describe(responder)} replied despite the allow rules"
+        return f"{model.describe(responder)} replied despite the allow rules" if responder else ""
     if (responder := await probes.responder(*target)) != container.id:
         return f"{model.describe(responder)} replied"
     is_as_deployed = all(name.startswith(f"{container.project}_") for name in container.configured_networks)

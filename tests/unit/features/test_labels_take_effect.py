@@ -204,7 +204,6 @@ def test_the_label_of_the_image_restricts_but_never_opens() -> None:
     labels = Labels.of({ALLOW: "web"}, [(ALLOW, "web")])
     assert policy_of(labels).rules == parse_rules("web")
     assert policy_of(labels, default_deny=True)[:2] == (Access.BY_RULES, ())
-    assert policy_of(labels, is_old=True) == OPEN
 
 
 def test_labels_that_are_not_known_close_a_container() -> None:
@@ -212,8 +211,6 @@ def test_labels_that_are_not_known_close_a_container() -> None:
     assert policy_of(Labels.unread(COMPOSE)) == OPEN
     unreadable = Labels(error="the database is damaged")
     assert policy_of(unreadable)[:2] == (Access.BY_RULES, ())
-    assert policy_of(unreadable, is_old=True) == OPEN
-    assert policy_of(unreadable, is_old=True, host_used_labels=True)[:2] == (Access.BY_RULES, ())
     assert "the database is damaged" in str(check_labels(running(unreadable), True)[0])
 
 

@@ -11,7 +11,6 @@ from tulle.host.state.store import Record
 log = logging.getLogger(__name__)
 
 _KIND = "rules"
-_LABEL_SEEN = "daemon", "allow-label-seen"
 
 
 class StoredPolicy(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -46,10 +45,7 @@ class PolicyStore:
         """The Docker containers with rules."""
         self.command_listeners: list[Callable[[], None]] = []
         """Called when the rules of a command have changed."""
-        self.label_seen = False
-        """Whether a container on this host had the label ``tulle.allow`` before version 0.16."""
         for kind, key, value in records:
-            self.label_seen |= (kind, key) == _LABEL_SEEN
             if kind == _KIND:
                 try:
                     self._remember(key, msgspec.json.decode(value, type=StoredPolicy))

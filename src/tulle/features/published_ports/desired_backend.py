@@ -26,12 +26,9 @@ class DesiredBackend(NamedTuple):
 
 
 def desired_backend(
-    container: ContainerInfo, endpoints: Sequence[Endpoint], open_ports: OpenPorts, is_old: bool = False
+    container: ContainerInfo, endpoints: Sequence[Endpoint], open_ports: OpenPorts
 ) -> DesiredBackend:
-    """What the label of a container asks for. The first endpoint that is not internal gets the clients.
-
-    ``is_old``: the container is from before the upgrade to 0.16, so it keeps exactly the ports that it had.
-    """
+    """What the label of a container asks for. The first endpoint that is not internal gets the clients."""
     labels, subject = container.labels, label_of(LABEL, container.shown)
     if labels.one_off or not endpoints:  # `compose run` gives a container no ports, either
         return DesiredBackend()
@@ -41,7 +38,7 @@ def desired_backend(
         return DesiredBackend(unapplied=[Unapplied(subject, reason, remedy)])
     text, unapplied = labels.own.get(LABEL, "").strip(), []
     try:
-        text = text if is_old else ports_in_label(text)
+        text = ports_in_label(text)
         if not text:
             return DesiredBackend()
         claims = claims_for(text, labels.service or container.name)
@@ -52,11 +49,6 @@ def desired_backend(
     if endpoint is None:
         reason = "publishes no port, because all its networks are internal"
         return DesiredBackend(unapplied=[Unapplied(subject, reason, "connect it to a network that is not")])
-    try:
-        ports_in_label(text)
-    except UserError as error:  # only for an old container
-        reason = f"opens a port to everybody, and is refused for new containers: {error}"
-        unapplied.append(Unapplied(subject, reason, f"then {RECREATE}"))
     closed = [
         str(port) for _, _, port, _ in claims if list(parts_outside(port, open_ports.closed())) != [port]
     ]

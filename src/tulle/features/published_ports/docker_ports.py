@@ -36,8 +36,8 @@ Mappings = Mapping[IPv4Address, Sequence[Published]]
 
 class DockerIpv6Ports(Feature):
     """After this DNAT, all checks at the tulle veth apply, but ``ports`` are exempt from a network's default
-    deny, and from the rules of containers from before 0.16. ``rules_at`` returns such rules. Unless they open
-    a port to ``outside``, it stays with Docker's proxy.
+    deny. ``rules_at`` returns the rules that ``ports`` skip. Unless they open a port to ``outside``, it stays
+    with Docker's proxy.
     """
 
     def __init__(self, core: Core, rules_at: Callable[[Endpoint], Rules | NoPolicy]) -> None:

@@ -7,7 +7,7 @@ on several networks must therefore choose the network that its replicas use (``_
 """
 
 import logging
-from collections.abc import Sequence, Set
+from collections.abc import Sequence
 
 from msgspec import structs
 
@@ -30,15 +30,9 @@ log = logging.getLogger(__name__)
 
 
 class PublishLabels:
-    def __init__(
-        self,
-        containers: Containers,
-        settings: SettingsChannel,
-        open_ports: OpenPorts,
-        pre_upgrade: Set[str] = frozenset(),  # the IDs of containers whose label is read as 0.15 did
-    ) -> None:
+    def __init__(self, containers: Containers, settings: SettingsChannel, open_ports: OpenPorts) -> None:
         self._containers, self._inventory, self._names = containers, containers.inventory, containers.names
-        self._settings, self._open_ports, self._pre_upgrade = settings, open_ports, pre_upgrade
+        self._settings, self._open_ports = settings, open_ports
         self._logged: dict[str, Sequence[Unapplied]] = {}  # the last warnings, by container id
         self._chosen: dict[str, Endpoint] = {}  # which one gets the clients, if a container has several
 
@@ -80,7 +74,7 @@ class PublishLabels:
         ]
 
     def _from_label(self, container: ContainerInfo, endpoints: Sequence[Endpoint]) -> DesiredBackend:
-        return desired_backend(container, endpoints, self._open_ports, container.id in self._pre_upgrade)
+        return desired_backend(container, endpoints, self._open_ports)
 
     def _with_replicas(self, container: ContainerInfo, endpoints: Sequence[Endpoint]) -> DesiredBackend:
         """The container's backend, on the network where its replicas have the label's first port, if any."""

@@ -9,8 +9,6 @@ lost ends immediately, except in a handover by ``tulle project claim``: that has
 project serves until the new owner has a ready backend.
 """
 
-from collections.abc import Set
-
 from msgspec import structs
 
 from tulle.core.containers.inventory import ContainerInfo
@@ -37,10 +35,8 @@ _PACE, _RECHECK = 0.1, 5.0
 
 
 class PortOwnership:
-    """``pre_upgrade``: the containers whose labels are read as 0.15 did."""
-
-    def __init__(self, runner: NodeRunner, records: ContainerRecords, pre_upgrade: Set[str]) -> None:
-        self._runner, self._node, self._records, self._pre_upgrade = runner, runner.node, records, pre_upgrade
+    def __init__(self, runner: NodeRunner, records: ContainerRecords) -> None:
+        self._runner, self._node, self._records = runner, runner.node, records
         self._channel, self._me = runner.node.containers, runner.node.mesh.self_name
         self._asking: dict[str, tuple[ContainerInfo, list[Port]]] = {}
         """This host's containers whose label has ports, running or not, by ID."""
@@ -68,9 +64,8 @@ class PortOwnership:
             self.check.request()
 
     def refusal(self, container: ContainerInfo) -> str:
-        """Why a container must not start; "" if no other project has its ports. A container from before the
-        upgrade may serve other clients while it waits for a port, so it can restart."""
-        if container.id in self._pre_upgrade or not container.labels.own or self._is_connected(container):
+        """Why a container must not start; "" if no other project has its ports."""
+        if not container.labels.own or self._is_connected(container):
             return ""
         project = container.labels.project
         for port in self._ports_of(container):
@@ -112,12 +107,7 @@ class PortOwnership:
         if container.labels.one_off or not (text := container.labels.own.get(LABEL, "").strip()):
             return []
         try:
-            return [
-                port
-                for port, _ in parse_ports(
-                    text if container.id in self._pre_upgrade else ports_in_label(text)
-                )
-            ]
+            return [port for port, _ in parse_ports(ports_in_label(text))]
         except UserError:
             return []
 

@@ -54,7 +54,6 @@ class FileProvider:
     def __init__(self, core: Core) -> None:
         self._runner, self._node = core.runner, core.runner.node
         self._inventory, self._networks = core.inventory, core.networks
-        self._pre_upgrade = core.pre_upgrade
         self._files = Files(core.options.state_dir)
         self._offer_check = Check("the list of containers for Traefik", self._publish, pace=PACE)
         self._file_check = Check("Traefik's configuration", self._write, pace=PACE)
@@ -145,21 +144,14 @@ class FileProvider:
 
     def _unapplied_constraints(self, container: ContainerInfo) -> Iterator[Unapplied]:
         subject, directories = f"Traefik in {container.shown}", self._mounted(container)
-        applied = self._constraints_of(container)
+        applied = set(container.constraints)
         if not directories:
             if CONSTRAINTS in container.labels.own:
                 reason = "has no effect, because it does not mount tulle's directory for Traefik"
                 yield Unapplied(label_of(CONSTRAINTS, container.shown), reason, "give the label to Traefik")
-        elif (why := self._withheld.get(container.id)) and container.id not in self._pre_upgrade:
+        elif why := self._withheld.get(container.id):
             remedy = f"copy the expression to the container's label {CONSTRAINTS}; an empty one selects all"
             yield Unapplied(subject, f"gets no routes, because {why}", remedy)
-        elif why or applied != set(container.constraints):
-            reason = (
-                "also serves the sites that its constraints exclude, because it is from before version 0.16"
-            )
-            yield Unapplied(
-                subject, reason, f"copy them to its label {CONSTRAINTS}, and {RECREATE}" if why else RECREATE
-            )
         elif any(self._constraints.get(directory, applied) != applied for directory in directories):
             reason = "is limited by the constraints of another Traefik with the same directory"
             yield Unapplied(subject, reason, f"let one of them mount {directories[0]}-NAME instead")
@@ -173,11 +165,6 @@ class FileProvider:
 
     def _is_relevant(self, container: ContainerInfo) -> bool:
         return bool(own_labels(container) or self._mounted(container) or container.constraints)
-
-    def _constraints_of(self, container: ContainerInfo) -> set[str]:
-        """Before 0.16, the flags of Traefik's Docker provider did not limit its sites from tulle."""
-        is_left_alone = container.id in self._pre_upgrade and CONSTRAINTS not in container.labels.own
-        return set() if is_left_alone else set(container.constraints)
 
     def _mounted(self, container: ContainerInfo) -> list[Path]:
         return list(filter(self._files.is_for_traefik, map(Path, container.bind_mounts)))
@@ -195,7 +182,7 @@ class FileProvider:
                 addresses = self._proxy(container)
                 proxies.append(addresses)
                 directories.setdefault(directory, set()).update(addresses.keys())
-                self._constraints.setdefault(directory, set()).update(self._constraints_of(container))
+                self._constraints.setdefault(directory, set()).update(set(container.constraints))
             if backend := desired_backend(container, self.endpoints_of(container)):
                 backends.append(backend)
         # Also for the first offer, because the previous daemon's files may be obsolete.
@@ -256,9 +243,7 @@ class FileProvider:
         self._withheld = {each.id: known[each.id] for each in unlabelled if each.id in known}
         refused = set[Path]()
         for each in traefiks:
-            why = (
-                self._withheld.get(each.id) if each in unlabelled and each.id not in self._pre_upgrade else ""
-            )
+            why = self._withheld.get(each.id) if each in unlabelled else ""
             if why is not None:
                 (refused if why else allowed).update(self._mounted(each))
         return self._directories.keys() - (allowed - refused)

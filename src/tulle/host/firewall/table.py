@@ -320,7 +320,7 @@ class Firewall:
 
     async def admission(self, source: str) -> str:
         """See ``Allowlists.admission``. Raises OSError."""
-        lists = self._allowlists if self.config.enforces_allowlists else None
+        lists = self._allowlists
         return await asyncio.to_thread(lists.admission, source) if lists is not None else ""
 
     def problems(self) -> list[Problem]:
@@ -371,9 +371,7 @@ class Firewall:
             self._blocked_traffic = await asyncio.to_thread(
                 obstacles.problems, self.config, hosts, is_gateway and not self._bridge_drops
             )
-            self._allowlist_problems = (
-                await asyncio.to_thread(lists.problems, obstacles, hosts) if lists else []
-            )
+            self._allowlist_problems = await asyncio.to_thread(lists.problems, hosts) if lists else []
             self._obstacle_inputs = state
 
     def _bridge_differences(self) -> list[Difference]:
@@ -442,7 +440,7 @@ class Firewall:
 
     def _accepted(self, wanted: Wanted | None = None) -> AcceptedTraffic:
         accepted = AcceptedTraffic.of(self.config, wanted or self._wanted)
-        if (lists := self._allowlists) is not None and self.config.enforces_allowlists:
+        if (lists := self._allowlists) is not None:
             accepted = replace(accepted, has_port_list=bool(lists.mesh_port), egress_lists=lists.egress)
         return replace(accepted, docker_ports=self._docker_ports)
 

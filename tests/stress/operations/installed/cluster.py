@@ -38,7 +38,7 @@ class InstalledCluster(Cluster):
     engines: dict[str, System]
 
     def _create_hosts(self) -> None:
-        self.effects, self.may_have_old_containers = Effects(), True
+        self.effects = Effects()
         self.drained = self.effects.drained
         self.members = [HOSTS[0]]
         """In the order in which they joined."""

@@ -27,7 +27,7 @@ ROOT = Path(__file__).parents[4]
 async def test_a_cni_container_starts_only_if_it_cannot_bypass_the_internet_gateway(
     has_ebpf: bool, subnet: str, pod: str, starts: bool
 ) -> None:
-    core, proceed = Mock(pre_upgrade=frozenset()), AsyncMock()
+    core, proceed = Mock(), AsyncMock()
     core.kernel.path.in_kernel = has_ebpf
     core.runner.node.settings = SettingsChannel()
     core.runner.node.settings.add(bytes(8), Gateway(subnet, (2,), "", ""))

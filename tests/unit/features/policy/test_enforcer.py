@@ -195,10 +195,9 @@ def test_a_container_whose_rules_would_not_apply_does_not_start(
     labels: Labels, has_ebpf: bool, refusal: str
 ) -> None:
     containers, path = Mock(inventory=[]), Mock(in_kernel=has_ebpf)
-    rules = PolicyEnforcer(Mock(), containers, lambda: path, PolicyStore((), Mock()), pre_upgrade={"old"})
-    new, old = (ContainerInfo(id=ident, runtime=Runtime.PODMAN, labels=labels) for ident in ("new", "old"))
-    assert refusal in rules.refuses_start(new) if refusal else not rules.refuses_start(new)
-    assert not rules.refuses_start(old)
+    rules = PolicyEnforcer(Mock(), containers, lambda: path, PolicyStore((), Mock()))
+    container = ContainerInfo(id="db", runtime=Runtime.PODMAN, labels=labels)
+    assert refusal in rules.refuses_start(container) if refusal else not rules.refuses_start(container)
 
 
 @pytest.mark.gate

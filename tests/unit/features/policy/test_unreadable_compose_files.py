@@ -21,13 +21,11 @@ NEW = ContainerInfo(
     networks=(NETWORK.name,),
     dropped_default_deny=None,
 )
-OLD = replace(NEW, id="old")
 
 
-def status(network: Network = NETWORK, running: ContainerInfo = NEW) -> PolicyStatus:
-    core = Mock(pre_upgrade={OLD.id})
+def status(network: Network = NETWORK) -> PolicyStatus:
+    core = Mock()
     core.runner.node.networks.find = {network.name: network}.get
-    core.inventory.active.return_value = [running]
     enforcer = Mock(problems={}, ruled=list, held=lambda _: [])
     return PolicyStatus(core, enforcer, Mock())
 
@@ -39,7 +37,6 @@ def test_a_new_container_is_refused_on_its_projects_network() -> None:
 @pytest.mark.parametrize(
     "container",
     [
-        OLD,
         replace(NEW, has_run=True),
         replace(NEW, dropped_default_deny=0),
         replace(NEW, networks=("tulle",)),
@@ -60,8 +57,3 @@ def test_other_containers_start(container: ContainerInfo) -> None:
 )
 def test_it_starts_on_other_networks(network: Network) -> None:
     assert not status(network).lost_default_deny(NEW)
-
-
-def test_status_reports_a_container_that_was_never_checked() -> None:
-    assert "of the network shop_default" in str(status(running=OLD).unapplied({}))
-    assert not status(running=NEW).unapplied({})

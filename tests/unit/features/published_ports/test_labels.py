@@ -17,10 +17,10 @@ pytestmark = pytest.mark.gate
 ENDPOINT = Endpoint(Container("web", "", ""), SHARED, (IPv4Interface("10.32.0.2/12"),), "", "", "veth", 1)
 
 
-def backend(label: str, is_old: bool = False) -> DesiredBackend:
+def backend(label: str) -> DesiredBackend:
     labels = Labels(own={"tulle.publish": label})
     web = ContainerInfo(id="web", runtime=Runtime.DOCKER, name="web", labels=labels)
-    return desired_backend(web, [ENDPOINT], OpenPorts([range(1, 65536)], []), is_old)
+    return desired_backend(web, [ENDPOINT], OpenPorts([range(1, 65536)], []))
 
 
 @pytest.mark.parametrize("label", ["127.0.0.1:8080,8443", "[2001:db8::7]:80 8443:443", "80,10.0.0.1:81,8443"])
@@ -44,10 +44,3 @@ def test_quotation_marks_and_comments_are_ignored(label: str) -> None:
         ["_8443-8443._tcp.web", "_at-7f000001._8080-80._tcp.web"],
         (),
     )
-
-
-def test_a_container_from_before_the_upgrade_keeps_exactly_its_ports() -> None:
-    kept = backend("127.0.0.1:8080,8443", is_old=True)
-    assert len(kept.claims) == 2
-    assert "opens a port to everybody" in str(kept.unapplied[0])
-    assert not backend('"8443"', is_old=True).claims

@@ -40,7 +40,7 @@ class Site:
             __getitem__=lambda *_: Mock(role=self.role), all=lambda: [Mock(id=host) for host in self.hosts]
         )
         self._labels = PublishLabels(rig.containers, rig.node.settings, OpenPorts([range(1, 65536)], []))
-        self.ownership = PortOwnership(rig.runner, rig.records, frozenset())
+        self.ownership = PortOwnership(rig.runner, rig.records)
         rig.completers.append(self._complete)
         self._endpoints: dict[str, Endpoint] = {}
 
@@ -118,10 +118,8 @@ def test_a_podman_container_is_refused_although_it_counts_as_running_while_it_st
     assert site.ownership.refusal(web("staging")) == "", "it can be connected to a further network"
 
 
-def test_a_container_from_before_the_upgrade_can_restart_and_waits(site: Site) -> None:
-    site.ownership = PortOwnership(site.rig.runner, site.rig.records, {web("staging").id})
+def test_another_projects_running_container_waits_until_the_claim_ends(site: Site) -> None:
     site.run(web("shop"))
-    assert site.refusal("staging") == ""
     site.run(web("staging"))
     site.remove(web("shop"))
     assert site.served_by() == ""

@@ -17,7 +17,7 @@ from tulle.resources.channel import PublishedPort
 )
 def test_a_port_for_any_name_of_a_podman_container(published: str, is_announced: bool) -> None:
     rig = RecordsRig()
-    core = Mock(runner=rig.runner, containers=rig.containers, inventory=rig.inventory, pre_upgrade=set())
+    core = Mock(runner=rig.runner, containers=rig.containers, inventory=rig.inventory)
     core.container_records, core.options = rig.records, LaunchOptions()
     feature = PublishedPorts(core, OverlapState())
     rig.completers.append(feature.complete_record)

@@ -3,8 +3,7 @@
 An administrator may allow the mesh port for some sources only (`ufw allow from PEER to any port 6783`), or
 allow containers only some destinations, and rely on the default deny for all others. Where there is such a
 list, tulle adds no accept rule for that traffic (``AcceptedTraffic``), and reports the rules that the list
-lacks. A host that was upgraded from 0.15 may depend on those accept rules, so it keeps them until the user
-sets ``--enforce-allowlists``.
+lacks.
 
 A ``Packet`` has only some fields, so ``rule.matches`` is True, False, or None if it depends on another field.
 Functions block, and raise OSError.
@@ -17,13 +16,7 @@ from typing import NamedTuple
 
 from tulle.host.firewall.bridge_kinds import local_bridges
 from tulle.host.firewall.foreign import default_deny
-from tulle.host.firewall.foreign.blocked_traffic import (
-    INTERNET_ADDRESS,
-    Flow,
-    Obstacles,
-    new_connection,
-    route_to,
-)
+from tulle.host.firewall.foreign.blocked_traffic import INTERNET_ADDRESS, new_connection, route_to
 from tulle.host.firewall.foreign.foreign_rules import (
     ANY_UPLINK,
     FAMILIES_OF,
@@ -59,7 +52,6 @@ _TARGET = {Field.DESTINATION, Field.PORT}
 _DIRECTION = {Field.SOURCE, Field.INCOMING, Field.OUTGOING}
 """The fields by which a rule selects what containers reach, and those that show which direction it is for."""
 _MAX_HOSTS, _MAX_SHOWN = 32, 3
-_SWITCH = "`tulle set --enforce-allowlists`"
 
 
 class _Deny(NamedTuple):
@@ -154,14 +146,12 @@ class Allowlists:
             commands += (deny.admission(source, port, protocol) for deny in denies)
         return " && ".join(dict.fromkeys(commands))
 
-    def problems(self, obstacles: Obstacles, hosts: Sequence[str]) -> list[Problem]:
-        """What the lists lack, or that they are not enforced. ``hosts``: the addresses of other hosts."""
+    def problems(self, hosts: Sequence[str]) -> list[Problem]:
+        """What the lists lack. ``hosts``: the addresses of other hosts."""
         addresses = dict.fromkeys(host.partition("%")[0] for host in hosts[:_MAX_HOSTS])
         missing = {address: command for address in addresses if (command := self.admission(address))}
         denies = [deny for deny in self._egress if deny.has_our_rules and self._networks]
-        if self._config.enforces_allowlists:
-            return [*self._unlisted_hosts(missing), *self._unlisted_bridge(denies)]
-        return [*self._open_mesh_port(obstacles, missing), *self._open_egress(obstacles, denies)]
+        return [*self._unlisted_hosts(missing), *self._unlisted_bridge(denies)]
 
     # The mesh port
 
@@ -194,20 +184,6 @@ class Allowlists:
             for address, command in missing.items()
         )
         return limited(problems, _MAX_SHOWN, "hosts are not on the firewall's allowlist", "add these first")
-
-    def _open_mesh_port(self, obstacles: Obstacles, missing: dict[str, str]) -> list[Problem]:
-        port = self._config.port
-        packets = (
-            {**new_connection(protocol, port, version), Field.SOURCE: source, Field.INCOMING: self._uplink}
-            for protocol in (default_deny.PROTOCOLS if self.mesh_port else ())
-            for version, source in zip(_UNLISTED, map(_address, _UNLISTED.values()), strict=True)
-        )
-        passing = (packet for packet in packets if not any(obstacles.of(Flow("input", packet))))
-        if not any(deny.has_our_rules for packet in passing for deny in self._denies("input", packet)):
-            return []
-        first = f"run `{' && '.join(missing.values())}`" if missing else "allow all hosts and VPN clients"
-        facts = f"{self.mesh_port} allows port {port} for some sources, but tulle opens it to all"
-        return [Problem(Code.MESH_PORT_UNRESTRICTED, facts, f"to close it, {first}, and then run {_SWITCH}")]
 
     # Egress
 
@@ -305,15 +281,6 @@ class Allowlists:
                 facts = f"{deny} allows only some egress, and none for tulle's containers"
                 problems.append(Problem(Code.EGRESS_NOT_ALLOWED, facts, f"to allow some, run `{command}`"))
         return problems
-
-    def _open_egress(self, obstacles: Obstacles, denies: Sequence[_Deny]) -> list[Problem]:
-        bridge = self._config.bridge
-        packet = {**self._outwards(4, _UNLISTED[4]), Field.INCOMING: bridge}
-        if any(obstacles.of(Flow("forward", packet))):
-            return []
-        remedy = f"to restrict them, let its accept rules match {bridge} too, and then run {_SWITCH}"
-        facts = "allows only some egress, but tulle's containers have all"
-        return [Problem(Code.EGRESS_UNRESTRICTED, f"{deny} {facts}", remedy) for deny in denies]
 
     def _denies(self, hook: str, packet: Packet) -> Iterator[_Deny]:
         """The default denies that this packet reaches without tulle's rules."""
