@@ -20,7 +20,6 @@ from lab.container import Container
 from lab.forking import Fork, ForkedProcess
 from lab.mode import PASSWORD, Mode
 from lab.namespace import CommandFailed, Namespace
-from lab.released import is_released
 from lab.wait import freeze, wait_until
 
 if TYPE_CHECKING:
@@ -62,7 +61,6 @@ class Host(Namespace):
         self.resolv_conf.write_text(f"nameserver {ABSENT_NAME_SERVER}\n")
         self.process: subprocess.Popen[str] | ForkedProcess | None = None
         self._arguments: tuple[object, ...] = ()
-        self._has_run_release = False
         self.daemon_wrapper: Sequence[str] = ()
         """A command that executes the daemon, such as ``unshare``."""
         self.settings: dict[str, str] = {}
@@ -170,9 +168,6 @@ class Host(Namespace):
             self._provide_password()
         settings = service.settings(["--nickname", self.short, *self._arguments], self.mode, token)
         settings |= self.settings
-        self._has_run_release |= is_released(self.environment().get("PYTHONPATH", ""))
-        if self._has_run_release and Mode.ALWAYS_IPV6 not in self.mode:  # as 0.15's README has it
-            settings["TULLE_CONTAINER_IPV6"] = "on-request"
         command, variables = service.prepare_start(self.directory / "service-settings", settings)
         environment = self.environment() | variables
         with self.log.open("a") as output:

@@ -21,7 +21,6 @@ class Mode(enum.Flag):
     ALWAYS_IPV6 = enum.auto()
     UNAUTHENTICATED = enum.auto()
     INSECURE_LISTENERS = enum.auto()
-    """As a variable, because the previous release refuses the flag."""
     VXLAN = KERNEL_PATH | NO_WIREGUARD
     BARE = UNAUTHENTICATED | ALWAYS_IPV6
     """No encryption, and IPv6 everywhere: the lab adds nothing to the arguments of ``launch``."""

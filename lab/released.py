@@ -11,11 +11,6 @@ _ROOT = Path(__file__).resolve().parents[1]
 _UNPACKED = _ROOT / "build" / "released-sources"
 
 
-def is_released(path: str) -> bool:
-    """Whether this is a directory that ``released_source`` has returned, or a link to one."""
-    return bool(path) and Path(path).resolve().is_relative_to(_UNPACKED.resolve())
-
-
 def released_source(commit: str) -> Path:
     """The ``src`` directory of a commit. All hosts share it, because compiling it takes seconds."""
     directory = _UNPACKED / commit

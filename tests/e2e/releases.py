@@ -5,7 +5,9 @@ from pathlib import Path
 from lab import Host, Lab
 from lab.released import released_source
 
-PREVIOUS_RELEASE = "8eb74acb9"
+PREVIOUS_RELEASE = "3f88ec1f0"
+VERSION_0_15 = "8eb74acb9"
+"""No longer a peer, but hosts still have the state that it stored."""
 ROOT = Path(__file__).resolve().parents[2]
 PASSWORD = "the-same-everywhere"
 
@@ -28,4 +30,5 @@ def released_host(lab: Lab, commit: str = PREVIOUS_RELEASE) -> ReleasedHost:
 
 
 def unpack_release(host: Host, commit: str = PREVIOUS_RELEASE) -> None:
+    (host.directory / "src").unlink(missing_ok=True)
     (host.directory / "src").symlink_to(released_source(commit))

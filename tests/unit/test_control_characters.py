@@ -16,6 +16,7 @@ from tulle.mesh.peer_summary import is_valid_nickname
 from tulle.networks.network import check_name
 from tulle.problems import Code, Problem
 from tulle.report import tables
+from tulle.report.schema import ProblemReport
 
 pytestmark = pytest.mark.gate
 
@@ -35,7 +36,9 @@ def test_json_keeps_its_meaning() -> None:
 def test_status_escapes_its_own_problems_and_those_of_other_hosts() -> None:
     report = with_problems(recorded("three-peers"), Problem(Code.SETTING_UNAPPLIED, FORGED, FORGED))
     assert report.problems[0].text == f"{ESCAPED}; {ESCAPED}"
-    other = HostView(problems=[FORGED], codes=[(FORGED, "error")])
+    other = HostView(
+        problem_reports=[ProblemReport(code=FORGED, severity="error", text=FORGED, facts=FORGED, remedy="")]
+    )
     text = tables.status(with_cluster(report, {"02:00:00:00:00:02": other}, 0.0))
     assert f"h2: {ESCAPED} [{ESCAPED}]\n" in text
 

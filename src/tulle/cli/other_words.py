@@ -35,8 +35,8 @@ def _table(rows: Mapping[str, str]) -> dict[str, str]:
 
 INSTEAD = _table(
     {
-        "start boot install": "`tulle up` starts the service, `tulle init` a new cluster, and `tulle host"
-        " add` installs tulle on another host",
+        "start boot install enable": "`tulle up` starts the service, `tulle init` a new cluster, and"
+        " `tulle host add` installs tulle on another host",
         "restart reload": "`systemctl restart tulle` restarts the service; containers stay connected",
         "shutdown halt kill quit exit": "`tulle down` stops the service; kernel tunnels keep forwarding",
         "run exec create": "start containers with their engine, as in `docker run --network tulle`, or"
@@ -124,7 +124,7 @@ def _fits(option: click.Option, word: str, ctx: click.Context) -> bool:
 
 def _option_hint(ctx: click.Context, option: str) -> str:
     """Where an option belongs that users of other tools give to this command; "" if that is not known."""
-    if ctx.info_name in ("up", "init", "join", "enable"):
+    if ctx.info_name in ("up", "init", "join"):
         if option in ("--authkey", "--auth-key", "--setup-key", "--token", "--invitation"):
             return "`tulle join --invitation TOKEN ADDRESS` uses a join token"
         if option != "--password" and any(option == flag.spelling for flag in FLAGS):

@@ -363,7 +363,6 @@ class Kernel:
         self.exposure.stop()
         self.sleeve.close()
         await self.firewall.stop()
-        await self.firewall.prepare_downgrade()
         self.path.close()
 
     async def _write_senders(self) -> None:

@@ -7,6 +7,7 @@ from ipaddress import IPv4Network, IPv6Network, ip_address
 
 from tulle.mesh.mesh_events import Address, HostAddresses
 from tulle.mesh.peername import PeerName
+from tulle.mesh.releases import OLDEST_PEER_NAME
 
 DEFAULT_PORT = 6783
 FULL_MESH_LIMIT = 16
@@ -47,7 +48,7 @@ class MeshConfig:
     full_mesh_limit: int = FULL_MESH_LIMIT
     address_book: Mapping[PeerName, HostAddresses] = field(default_factory=dict)
     max_link_timer: float = math.inf
-    version: str = ""
+    version: str = OLDEST_PEER_NAME
 
     def trusts(self, ip: str) -> bool:
         return is_within(ip, self.trusted_subnets)

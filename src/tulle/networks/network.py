@@ -37,8 +37,8 @@ IP_RANGE = f"{OWN_LABELS}ip-range"
 """The label with ``Network.ip_range``."""
 
 ALLOCATES_IN_RANGE = f"{OWN_LABELS}allocates-in-range"
-"""The label of networks whose ``Network.pool`` is their ``ip_range``. All hosts must agree on the pool, and
-version 0.15 knows only the subnet, so a network keeps the pool with which it was created."""
+"""The label of networks whose ``Network.pool`` is their ``ip_range``. Networks from before 0.16 lack
+it. They keep their subnet as the pool, because their addresses were allocated from it."""
 
 IPV6_LABEL = f"{OWN_LABELS}ipv6"
 """The label of networks that were created with Docker's ``--ipv6``."""

@@ -282,12 +282,12 @@ class Code(Enum):
     NOT_SET_UP = (
         Severity.INFO,
         "Before its upgrade, the daemon was started without credentials, so it is unauthenticated.",
-        "Run `tulle init` or `tulle join`. To stay unauthenticated, give them `--unauthenticated`.",
+        "Run `tulle cluster encrypt` or `tulle join`, or confirm it with `tulle set --unauthenticated`.",
     )
     OPEN_TO_ANYBODY = (
         Severity.WARNING,
         "A host that was never set up has a public address or a public peer, and admits any machine.",
-        "Run `tulle init` or `tulle join`. If other hosts have joined, run `tulle cluster encrypt`.",
+        "Run `tulle cluster encrypt` if you know all hosts in `tulle host ls`, or `tulle cluster leave`.",
     )
     NOT_JOINED = (
         Severity.ERROR,

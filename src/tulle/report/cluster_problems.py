@@ -29,9 +29,6 @@ _ABOUT_PATHS = {
 }
 """The codes that describe what lies between the reporting host and each host in ``Problem.hosts``."""
 
-UNKNOWN_HOSTS = ["unknown"]
-"""``ProblemReport.hosts`` of a problem from version 0.15, which does not send that field."""
-
 
 def merge_problems(by_host: Mapping[str, Sequence[ProblemReport]]) -> list[ClusterProblem]:
     """One list from the problems of each peer ID. Of a repeated problem, the first host's words are kept,
@@ -77,16 +74,13 @@ class _Merger:
     def _repeated(self, host: str, problem: ProblemReport) -> list[int]:
         """The indexes of the problems that together have all its subjects; none if it has a new subject."""
         subjects = _subjects(host, problem)
-        if problem.hosts == UNKNOWN_HOSTS and problem.code in _ABOUT_HOSTS:
-            subjects = [_kind(problem)]  # it is most likely about the same host as an earlier one
         if not all(subject in self._index_of for subject in subjects):
             return []
         return sorted({self._index_of[subject] for subject in subjects})
 
 
 def _listed(problem: ProblemReport, reported_by: list[str]) -> ClusterProblem:
-    hosts = [] if problem.hosts == UNKNOWN_HOSTS else problem.hosts
-    fields = structs.asdict(structs.replace(problem, hosts=hosts, cause=None))
+    fields = structs.asdict(structs.replace(problem, cause=None))
     return ClusterProblem(**fields, reported_by=reported_by)
 
 
@@ -106,7 +100,7 @@ def _subjects(host: str, problem: ProblemReport) -> list[Hashable]:
     kind = _kind(problem)
     if problem.topic:
         return [(kind, problem.topic)]
-    if problem.hosts and problem.hosts != UNKNOWN_HOSTS:
+    if problem.hosts:
         if problem.code in _ABOUT_HOSTS:
             return [(kind, other) for other in problem.hosts]
         if problem.code in _ABOUT_PATHS:

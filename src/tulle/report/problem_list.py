@@ -13,7 +13,7 @@ _CAUSES = {str(code): list(map(str, causes)) for code, causes in CAUSES.items()}
 
 
 def problem_report(problem: Problem) -> ProblemReport:
-    """The texts are escaped here, because hosts with version 0.15 print them as they are."""
+    """The problem as the API and other hosts get it, with control characters escaped."""
     return ProblemReport(
         code=str(problem.code),
         severity=problem.code.severity.value,

@@ -54,7 +54,7 @@ class Labelled(msgspec.Struct, frozen=True):
     """A container with such labels. ``name``: the name that all its replicas share.
     ``project``: its Compose project. ``port``: its lowest exposed
     port, for services without a port label; 0 if it is not known. ``other_labels``: all further labels, for
-    ``traefik_constraints``; None if they are not known, as from a host with version 0.15."""
+    ``traefik_constraints``; None if they are not known."""
 
     name: str
     address: str

@@ -27,7 +27,7 @@ _Test = Callable[[Callable[[str], str]], bool]
 
 
 class _UnknownLabel(Exception):
-    """The container's host has not sent this label."""
+    """The container's host does not know this label yet."""
 
 
 def is_label(key: str) -> bool:
@@ -66,15 +66,7 @@ def check(expression: str) -> None:
 
 def selects(expressions: Iterable[str], container: Labelled) -> bool:
     """Whether a container matches all expressions; False if one is invalid, or needs an unknown label."""
-    return bool(_evaluate(expressions, container))
 
-
-def lacks_labels(expressions: Iterable[str], container: Labelled) -> bool:
-    """Whether the expressions need a label that the container's host has not sent, as with 0.15."""
-    return container.other_labels is None and _evaluate(expressions, container) is None
-
-
-def _evaluate(expressions: Iterable[str], container: Labelled) -> bool | None:
     def value_of(key: str) -> str:
         if key in container.labels:
             return container.labels[key]
@@ -84,10 +76,8 @@ def _evaluate(expressions: Iterable[str], container: Labelled) -> bool | None:
 
     try:
         return all(_compiled(expression)(value_of) for expression in expressions)
-    except UserError:
+    except UserError, _UnknownLabel:
         return False
-    except _UnknownLabel:
-        return None
 
 
 @lru_cache(maxsize=64)

@@ -7,7 +7,6 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
-from released_engines import use_released
 from shop_services import (
     REFUSED,
     create_network,
@@ -21,7 +20,6 @@ from shop_services import (
     wait_served_by,
 )
 
-from e2e.releases import PREVIOUS_RELEASE
 from lab import Lab, wait_until
 from lab.engines import Engine, engines, joined_engines
 from lab.wait import freeze
@@ -226,40 +224,6 @@ def test_a_joining_host_loses_to_an_existing_claim(lab: Lab) -> None:
     wait_until(lambda: provoked(Code.SECOND_COPY, joining.host.report()))
     wait_owners(both, "shop", member)
     wait_owners(both, "blog", joining)
-
-
-def test_hosts_that_shared_a_service_keep_it_after_the_upgrade(
-    lab: Lab, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    first, second = both = engines(lab, 2)
-    with monkeypatch.context() as late:
-        use_released(second.host, PREVIOUS_RELEASE, late)
-        with monkeypatch.context() as early:
-            use_released(first.host, PREVIOUS_RELEASE, early)
-            lab.form_cluster(lab.hosts)
-            for project in ("shared", "single", "later"):
-                create_network(project, first, second)
-                start_web(first, project)
-                start_db(second, project)
-                wait_served_by([first], project, second)
-            start_db(first, "shared")
-            wait_served_by([first], "shared", first, second)
-            second.docker("stop", "single-db-1")
-            first.host.stop()
-        first.host.relaunch()
-        lab.wait_connected(lab.hosts)
-        wait_served_by([first], "later", second)
-        assert f"{REFUSED} {second.host.short}" in try_db(first, "later").stderr
-        second.host.stop()
-    second.host.relaunch()
-    for project in ("single", "later"):
-        wait_owners(both, project, second)
-        assert REFUSED in try_db(first, project).stderr
-    wait_owners(both, "shared", first, second)
-    for engine in both:
-        start_db(engine, "shared")
-    wait_served_by([first], "shared", first, second)
-    wait_until(lambda: "the service db of shared also runs on" in first.host.view("status"))
 
 
 def test_a_generic_name_at_another_path_needs_a_confirmation(joined: list[Engine], tmp_path: Path) -> None:

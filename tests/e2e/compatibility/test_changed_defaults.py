@@ -1,4 +1,4 @@
-"""Clusters of the previous release that rely on a default which has changed keep their mesh in an upgrade."""
+"""Clusters that 0.15 created with a default which has changed keep their mesh in later upgrades."""
 
 import shlex
 import socket
@@ -6,7 +6,7 @@ from collections.abc import Callable, Sequence
 
 import pytest
 
-from e2e.releases import PASSWORD, ReleasedHost, released_host
+from e2e.releases import PASSWORD, VERSION_0_15, ReleasedHost, released_host, unpack_release
 from e2e.weave_lab import THEIR_CONTAINER, dialled, weave_peer
 from lab import Host, Lab, wait_until
 from testlib.problem_codes import provoked
@@ -16,16 +16,20 @@ API_PORT = 7003
 
 
 class OldCluster:
-    """Two hosts of the previous release with a container each. The lab adds no option to their commands."""
+    """Two hosts that began with 0.15, and now run the previous release, with a container each. The lab adds
+    no option to their commands."""
 
     def __init__(self, lab: Lab, *options: str) -> None:
         self.options = options
-        self.hosts = first, second = released_host(lab), released_host(lab)
+        self.hosts = first, second = [released_host(lab, VERSION_0_15) for _ in range(2)]
         first.tulle("daemon", "run", *options)
         second.tulle("daemon", "run", *options, first.address)
         self.boxes = [host.container("box") for host in self.hosts]
         self.addresses = [host.attach(box).ip for host, box in zip(self.hosts, self.boxes, strict=True)]
         self.wait_for_mesh()
+        for host in self.hosts:
+            unpack_release(host)
+            self._restart(host)
 
     def wait_for_mesh(self) -> None:
         for host in self.hosts:
@@ -34,14 +38,17 @@ class OldCluster:
 
     def upgrade(self, after_each: Callable[[ReleasedHost], None] = lambda _: None) -> None:
         """Restart one host after the other, with the same command as before."""
-        first, second = self.hosts
-        for host, peers in ((first, ()), (second, (first.address,))):
-            host.tulle("daemon", "stop")
+        for host in self.hosts:
             host.upgraded = True
-            host.tulle("daemon", "run", *self.options, *peers)
-            self.wait_for_mesh()
+            self._restart(host)
             assert str(Code.OPTIONS_DIFFER) not in codes(host)
             after_each(host)
+
+    def _restart(self, host: ReleasedHost) -> None:
+        first = self.hosts[0]
+        host.tulle("daemon", "stop")
+        host.tulle("daemon", "run", *self.options, *([] if host is first else [first.address]))
+        self.wait_for_mesh()
 
 
 def is_connected(host: Host) -> bool:
@@ -97,7 +104,6 @@ def test_open_listeners_close_and_are_reported(lab: Lab) -> None:
         with host.socket(kind=socket.SOCK_STREAM) as client:
             return not client.connect_ex((str(host.address), API_PORT))
 
-    assert all(map(listens, cluster.hosts))
     cluster.upgrade()
     for host in cluster.hosts:
         assert not listens(host)
@@ -121,13 +127,12 @@ def test_a_weave_net_peer_still_connects(lab: Lab) -> None:
     connect(new)
 
 
-@pytest.mark.parametrize(
-    ("order", "mode"), [(1, "always"), (-1, "on-request")], ids=["new joins old", "old joins new"]
-)
+@pytest.mark.parametrize("order", [1, -1], ids=["new joins old", "old joins new"])
+@pytest.mark.parametrize("mode", ["always", "on-request"])
 def test_join_works_between_the_releases(lab: Lab, order: int, mode: str) -> None:
     hosts: Sequence[Host] = [released_host(lab), lab.host()][::order]
     first, second = hosts
-    first.tulle("init")
+    first.tulle("init", *(["--container-ipv6", mode] if mode == "always" else []))
     second.tulle(*shlex.split(first.tulle("host", "invite"))[1:])
     box, address = first.container("box"), second.attach(second.container("box")).ip
     first.attach(box)

@@ -8,7 +8,7 @@ from lab import Lab
 from testlib.released_states import write_state
 
 
-@pytest.mark.parametrize("version", ["0.3", "0.5", "0.10", "0.12", "0.15"])
+@pytest.mark.parametrize("version", ["0.3", "0.5", "0.10", "0.12", "0.15", "0.16"])
 def test_the_state_of_a_release_opens_whole(lab: Lab, version: str) -> None:
     host = lab.host()
     host.state.mkdir(mode=0o700, exist_ok=True)

@@ -1,7 +1,7 @@
 """0.15 opened its port and egress despite the firewall's allowlists. An upgrade ends that."""
 
 from e2e.port_clients import CLIENT, outside_client
-from e2e.releases import PASSWORD, released_host
+from e2e.releases import PASSWORD, VERSION_0_15, released_host
 from lab import Lab, wait_until
 from lab.reach import ANSWERED, Echo, attempt
 
@@ -19,7 +19,7 @@ FIREWALL = """table inet filter {
 
 
 def test_the_allowlists_apply_after_an_upgrade(lab: Lab) -> None:
-    host, client = released_host(lab), outside_client(lab)
+    host, client = released_host(lab, VERSION_0_15), outside_client(lab)
     host.nft(FIREWALL)
     host.launch("--password", PASSWORD)
     web = host.container("web")

@@ -5,7 +5,7 @@ import shlex
 import pytest
 
 from e2e.public_hosts import OTHER_PUBLIC, PUBLIC
-from e2e.releases import released_host
+from e2e.releases import VERSION_0_15, released_host, unpack_release
 from lab import Host, Lab, wait_until
 from lab.mode import PASSWORD
 from testlib.advice import followed
@@ -45,8 +45,10 @@ def test_a_cluster_keeps_the_choice_of_init(lab: Lab) -> None:
 
 
 def test_an_upgraded_cluster_and_its_new_hosts_keep_ipv6(lab: Lab) -> None:
-    old, before, after = released_host(lab), lab.host(), lab.host()
+    old, before, after = released_host(lab, VERSION_0_15), lab.host(), lab.host()
     old.tulle("daemon", "run", "--password", PASSWORD)
+    unpack_release(old)
+    restart(old, "--password", PASSWORD)
     before.launch(old)
     old.upgraded = True
     restart(old, "--password", PASSWORD)

@@ -1,11 +1,11 @@
-"""A host on which the previous release was started without credentials, peers or options."""
+"""A host on which 0.15 was started without credentials, peers or options."""
 
 import shlex
 
 import pytest
 
 from e2e.public_hosts import OTHER_PUBLIC, PUBLIC, reaches
-from e2e.releases import PASSWORD, PREVIOUS_RELEASE, released_host
+from e2e.releases import PASSWORD, VERSION_0_15, released_host
 from e2e.weave_lab import dialled, weave_peer
 from lab import Host, Lab, wait_until
 from testlib.problem_codes import provoked
@@ -18,7 +18,7 @@ DEFAULT_DENY = """table inet filter { chain input {
 
 def upgraded_host(lab: Lab) -> Host:
     """Its daemon is stopped."""
-    host = released_host(lab, PREVIOUS_RELEASE)
+    host = released_host(lab, VERSION_0_15)
     host.tulle("daemon", "run")
     host.tulle("daemon", "stop")
     host.upgraded = True
@@ -30,8 +30,8 @@ def test_the_firewall_opens_to_public_addresses_only_after_a_user_specifies_peer
     host, other = upgraded_host(lab), lab.host()
     host.nft(DEFAULT_DENY)
     host.tulle("daemon", "run")
-    assert "`tulle init" in provoked(Code.NOT_SET_UP, host.report())
-    assert "`tulle init" in (host.state / "tulle.log").read_text()
+    assert "`tulle cluster encrypt" in provoked(Code.NOT_SET_UP, host.report())
+    assert "`tulle cluster encrypt" in (host.state / "tulle.log").read_text()
     host.tulle("status", "--check", "--ignore", "host-overloaded")
 
     other.tulle("daemon", "run", "--unauthenticated", host.address)
@@ -64,30 +64,30 @@ def test_a_public_peer_of_a_private_host_fails_the_check(lab: Lab) -> None:
     assert host.try_tulle("status", "--check").returncode == 1
 
 
-@pytest.mark.parametrize("is_running", [False, True])
-@pytest.mark.parametrize("command", ["init", "init --unauthenticated", "join"])
-def test_init_and_join_set_it_up(lab: Lab, command: str, is_running: bool) -> None:
+@pytest.mark.parametrize("command", ["cluster encrypt --yes", "join"])
+def test_encrypt_and_join_set_it_up(lab: Lab, command: str) -> None:
     host, words = upgraded_host(lab), command.split()
-    if is_running:
-        host.tulle("daemon", "run")
-        host.attach(host.container("web"))
+    host.tulle("daemon", "run")
+    host.attach(host.container("web"))
+    assert "`tulle cluster encrypt`" in host.refuses("init").stderr
     if command == "join":
         (other,) = lab.cluster(1)
         words = shlex.split(other.tulle("host", "invite"))[1:]
     host.tulle(*words)
     report = host.report()
-    assert report["Router"]["Encryption"] == ("--unauthenticated" not in words)
-    assert len(report["Containers"] or ()) == is_running
+    assert report["Router"]["Encryption"]
+    assert len(report["Containers"]) == 1
     assert "not set up" not in host.view("status")
 
 
 @pytest.mark.gate
-def test_init_in_place_refuses_weave_nets_handshake(lab: Lab) -> None:
+def test_the_encrypted_host_refuses_weave_nets_handshake(lab: Lab) -> None:
     host, other = upgraded_host(lab), lab.host()
     host.tulle("daemon", "run")
     host.attach(host.container("web"))
     (password := lab.directory / "chosen").write_text(PASSWORD)
-    host.tulle("init", "--password-file", password)
+    host.tulle("cluster", "encrypt", "--yes")
+    host.tulle("cluster", "rotate", "--password-file", password)
     with weave_peer(other, PASSWORD) as peer, pytest.raises(ConnectionError):
         dialled(peer, other, host)
     assert "`tulle set --weave-net-peers allow`" in str(host.report()["Router"]["Refused"])

@@ -79,9 +79,11 @@ def test_prometheus_scrapes_every_host_through_one(lab: Lab, programs: Path) -> 
     def by_host(query: str) -> dict[str, str]:
         return {row["metric"]["instance"]: row["value"][1] for row in results(one, query)}
 
-    wait_until(lambda: by_host("tulle_containers") == {"h1": "0", "h2": "1", "h3": "0"}, 60, interval=1)
+    wait_until(
+        lambda: by_host("tulle_containers") == {"h1": "0", "h2": "1", "h3": "0", "h4": "0"}, 60, interval=1
+    )
     lab.partition([one, two, old], [three])
-    wait_until(lambda: by_host("up") == {"h1": "1", "h2": "1", "h3": "0"}, 60, interval=1)
+    wait_until(lambda: by_host("up") == {"h1": "1", "h2": "1", "h3": "0", "h4": "1"}, 60, interval=1)
 
     def ask(target: str) -> tuple[int, str]:
         return one.http("GET", f"/metrics?{urlencode({'target': target})}")
@@ -89,7 +91,6 @@ def test_prometheus_scrapes_every_host_through_one(lab: Lab, programs: Path) -> 
     wait_until(
         lambda: 'nickname="h2"' in ask(str(two.address))[1].partition("\ntulle_info")[2].split("\n")[0]
     )
-    assert ask(old.short) == (502, f"{old.short} does not run tulle 0.16 or later; scrape it directly\n")
     for target in "", "localhost", ADDRESS, f"http://{ADDRESS}/report", f"{two.address}:6782":
         assert ask(target)[0] == 404, target
     wait_until(lambda: ask("h2")[0] == 429, what="a flood is refused", interval=0)

@@ -6,42 +6,21 @@
 import os
 import re
 from collections import defaultdict
+from collections.abc import Callable
 from pathlib import Path
 
 import pytest
 
 from lab.released import released_source
 from testlib.isolation.connections import Connection
-from testlib.isolation.promises import SERVICE
-from testlib.isolation.whole import VAULT_PORT, whole_site
+from testlib.isolation.whole import whole_site
 
 pytestmark = [pytest.mark.long, pytest.mark.netns, pytest.mark.timeout(1800)]
 
 ROOT = Path(__file__).parents[3]
 
 
-def _is_client_of_ports_with_rules(connection: Connection) -> bool:
-    """``vault`` allows only ``web``, which keeps its connections to the tulle addresses. IPv6 clients used to
-    arrive at Docker's proxy on the host."""
-    if (connection.server, connection.port) == ("h1", VAULT_PORT):
-        return "IPv6" in connection.target
-    is_direct = connection.client == "web" and f" {SERVICE}/" in connection.target
-    return (connection.server, connection.port) == ("vault", SERVICE) and not is_direct
-
-
-def _is_bound_without_default_route(connection: Connection) -> bool:
-    """The attached namespaces have no default route, so they keep only their own network and their host."""
-    target, *_, scope, _ = connection.target.split()
-    is_outside = scope == "address" and target not in ("web", "vault", "db", "worker")
-    if connection.client == "hermit":  # on an isolated network, so the host's exposed address is outside too
-        is_outside = is_outside or scope == "shared"
-    return connection.client in ("hermit", "loner") and bool(connection.binding) and is_outside
-
-
-SECURITY_FIXES = {
-    "clients of `ports:` count as `outside`": _is_client_of_ports_with_rules,
-    "left through the host if the container had no default route": _is_bound_without_default_route,
-}
+SECURITY_FIXES: dict[str, Callable[[Connection], bool]] = {}
 """The connections that have ended on purpose, by their words in CHANGELOG.md. Empty it after a release."""
 
 

@@ -41,8 +41,7 @@ def test_without_systemd(debian_packages: tuple[Path, Path]) -> None:
         machine = Debian(lab, "bookworm", supervised=False)
         first, second = (machine.put(package) for package in debian_packages)
         machine.sh(f"apt-get install -y {first}")
-        assert "use `tulle daemon run`" in refused(machine, "tulle enable")
-        machine.sh("tulle daemon run --unauthenticated")
+        assert "use `tulle daemon run`" in refused(machine, "tulle daemon run --unauthenticated; tulle up")
         ping = attach_two(machine)
         assert (
             "run `tulle daemon stop`, then start it again"
@@ -87,10 +86,10 @@ def test_wrong_settings_and_a_second_installation(debian_packages: tuple[Path, P
         first, second = (machine.put(package) for package in debian_packages)
         machine.sh(f"apt-get install -y {first}")
         machine.sh("echo 'TULLE_OPTIONS=\"--nickname web1 --mtu wide\"' >>/etc/default/tulle")
-        assert "--mtu: 'wide' is not an MTU" in refused(machine, "tulle enable")
+        assert "--mtu: 'wide' is not an MTU" in refused(machine, "tulle init")
         machine.sh("sed -i 's/ --mtu wide/ --port 0/' /etc/default/tulle")
-        assert "--port: '0' is not a port" in refused(machine, "tulle enable")
-        machine.sh("sed -i 's/ --port 0//' /etc/default/tulle; tulle enable --unauthenticated")
+        assert "--port: '0' is not a port" in refused(machine, "tulle init")
+        machine.sh("sed -i 's/ --port 0//' /etc/default/tulle; tulle init --unauthenticated")
         ping = attach_two(machine)
         machine.sh("apt-get remove -y tulle")
         assert "To start it again: tulle up" in machine.sh(f"apt-get install -y {second}").stdout

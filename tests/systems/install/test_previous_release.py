@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from e2e.releases import PREVIOUS_RELEASE
+from e2e.releases import PREVIOUS_RELEASE, VERSION_0_15
 from lab import Lab, wait_until
 from lab.debian import Debian, RebootableDebian
 from lab.namespace import run
@@ -21,7 +21,7 @@ from tulle.mesh.releases import OLDEST_PEER_NAME
 
 pytestmark = pytest.mark.timeout(900)
 
-PREVIOUS, TOO_OLD, TOO_OLD_COMMIT = f"{OLDEST_PEER_NAME}.0", "0.14.0", "08eeefd6"
+PREVIOUS, TOO_OLD, TOO_OLD_COMMIT = f"{OLDEST_PEER_NAME}.0", "0.15.0", VERSION_0_15
 PIP = "/opt/tulle/bin/pip install --no-index --find-links /mnt/packages"
 DAEMON = "systemctl show --property=MainPID tulle"
 NO_WATCHDOG = {"/etc/systemd/system/tulle.service.d/lab.conf": "[Service]\nWatchdogSec=0\n"}
@@ -52,12 +52,12 @@ def test_the_package_and_the_wheel_upgrade_reboot_downgrade_and_uninstall(
     old_package, old_wheel = released_package(PREVIOUS), released_wheel(PREVIOUS_RELEASE, tmp_path)
     new_wheel = next(make_version(tmp_path, ".post1").glob("*.whl"))
     by_apt = RebootableDebian(lab, "bookworm", files=NO_WATCHDOG)
-    by_pip = RebootableDebian(lab, "bookworm", packages=["python3-venv", "libbpf1"], files=NO_WATCHDOG)
+    by_pip = RebootableDebian(lab, "bookworm", packages=["libbpf1"], files=NO_WATCHDOG)
     machines = by_apt, by_pip
     before = [kernel_objects(machine) for machine in machines]
-    dependencies(tmp_path, "typing-extensions", python="3.11")  # Debian 12's, for the previous release
     by_pip.put(dependencies(tmp_path))
-    by_apt.sh(f"dpkg --install {by_apt.put(old_package)}; tulle init --container-ipv6 on-request")
+    by_apt.sh(f"dpkg --install {by_apt.put(old_package)}; tulle init")
+    install_python(by_pip)
     by_pip.sh(f"python3 -m venv /opt/tulle; {PIP} {by_pip.put(old_wheel)}")
     by_pip.sh("ln -s /opt/tulle/bin/tulle /usr/local/bin/")
     by_pip.sh(by_apt.sh("tulle host invite").stdout)
@@ -67,12 +67,7 @@ def test_the_package_and_the_wheel_upgrade_reboot_downgrade_and_uninstall(
     by_apt.sh(f"tulle host upgrade {by_apt.put(debian_packages[1])}")
     assert by_apt.sh(DAEMON).stdout != daemon
     wait_healthy(*machines)
-    upgrade = f"{PIP} {by_pip.put(new_wheel)}"
-    assert "requires a different Python" in by_pip.sh(upgrade, check=False).stderr
-    assert running_version(by_pip) == PREVIOUS
-    install_python(by_pip)
-    # Without `tulle up`, so the old release's units stay.
-    by_pip.sh(f"rm -r /opt/tulle; python3 -m venv /opt/tulle; {upgrade}")
+    by_pip.sh(f"{PIP} {by_pip.put(new_wheel)}")  # without `tulle up`, so the old release's units stay
 
     for machine in machines:
         machine.sh("systemctl reboot", check=False)

@@ -85,22 +85,19 @@ def test_init_works_after_a_refused_start_by_systemctl(machine: Debian) -> None:
 def test_the_choice_of_an_unauthenticated_cluster_ends_with_that_cluster(machine: Debian) -> None:
     machine.sh("tulle init --unauthenticated; systemctl restart tulle; tulle cluster leave")
     assert not succeeds(machine, "systemctl is-enabled tulle")
-    for command in ("systemctl start tulle", "tulle up", "tulle enable"):
+    for command in ("systemctl start tulle", "tulle up"):
         assert not succeeds(machine, command)
-    # As `host add` of 0.15 does it.
-    machine.sh("echo TULLE_PEERS=10.99.0.200 >/etc/default/tulle; tulle enable")
-    assert not report(machine)["Router"]["Encryption"]
 
 
-def test_init_and_join_work_on_a_host_that_is_not_set_up(lab: Lab, machine: Debian) -> None:
+def test_the_remedies_work_on_a_host_that_is_not_set_up(lab: Lab, machine: Debian) -> None:
     current = partial(report, machine)
     machine.sh(f"{NOT_SET_UP}; systemctl disable tulle")
     with followed(Code.SERVICE_DISABLED, current) as advice:
         advice.run(machine.sh, "tulle up")
-    assert "`tulle init" in machine.sh("tulle logs").stdout
+    assert "`tulle cluster encrypt" in machine.sh("tulle logs").stdout
     with followed(Code.NOT_SET_UP, current) as advice:
-        advice.run(machine.sh, "tulle init")
-    assert (current()["Router"]["Encryption"], current()["ContainerIPv6"]) == (True, "on-request")
+        advice.run(lambda command: machine.sh(f"{command} --yes"), "tulle cluster encrypt")
+    assert current()["Router"]["Encryption"]
 
     start_again = f"tulle cluster leave --force; echo >/etc/default/tulle; {NOT_SET_UP}"
     machine.sh(start_again)
@@ -112,20 +109,11 @@ def test_init_and_join_work_on_a_host_that_is_not_set_up(lab: Lab, machine: Debi
     machine.sh(f"{start_again}; ip netns add web; tulle container attach netns:web")
     machine.sh("ip address add 192.88.99.1/32 dev eth0")
     with followed(Code.OPEN_TO_ANYBODY, current) as advice:
-        advice.run(machine.sh, "tulle init")
+        advice.run(lambda command: machine.sh(f"{command} --yes"), "tulle cluster encrypt")
     assert (current()["Router"]["Encryption"], len(current()["Containers"])) == (True, 1)
 
-    machine.sh(f"{start_again}; tulle init --unauthenticated")
+    machine.sh(f"{start_again}; tulle set --unauthenticated")
     assert "not set up" not in machine.sh("tulle status").stdout
-
-
-def test_a_failed_init_restores_the_service_that_is_not_set_up(machine: Debian) -> None:
-    machine.sh(f"{NOT_SET_UP}; tulle set --nickname early")
-    assert not succeeds(machine, "tulle init --ipalloc-range 10.99.0.0/24")  # the underlay
-    machine.sh("systemctl is-enabled tulle; systemctl is-active tulle")
-    assert "not set up" in machine.sh("tulle status").stdout
-    machine.sh("tulle init")
-    assert runs_after_boot(machine)
 
 
 @pytest.mark.parametrize("by_api", [False, True])
@@ -223,7 +211,7 @@ def test_an_interrupted_move_ends_in_the_other_cluster(
     lab: Lab, machine: Debian, signal: str, step: str
 ) -> None:
     (other,) = lab.cluster(1)
-    machine.sh("echo TULLE_PASSWORD=former >/etc/default/tulle; tulle enable")
+    machine.sh("echo TULLE_PASSWORD=former >/etc/default/tulle; tulle up")
     machine.sh(
         f"{other.tulle('host', 'invite')} &"
         f"until journalctl -u tulle | grep -q '{step}'; do sleep 0.1; done;"
@@ -234,7 +222,7 @@ def test_an_interrupted_move_ends_in_the_other_cluster(
     wait_until(lambda: len(report(machine)["Router"]["Peers"]) == 2, 90, "it connects again")
 
 
-def test_firewalld_opens_to_private_addresses_until_init(
+def test_firewalld_opens_to_private_addresses_until_encrypted(
     lab: Lab, debian_packages: tuple[Path, Path]
 ) -> None:
     machine, other = Debian(lab, "trixie", packages=["firewalld", "dbus"]), lab.host()
@@ -248,6 +236,6 @@ def test_firewalld_opens_to_private_addresses_until_init(
     assert not reaches(other, PUBLIC)
     this_run = "journalctl _SYSTEMD_INVOCATION_ID=$(systemctl show --value --property=InvocationID tulle)"
     assert "removeRichRule" not in machine.sh(this_run).stdout
-    machine.sh("tulle init")
+    machine.sh("tulle cluster encrypt --yes")
     wait_until(lambda: reaches(other, PUBLIC), 120, "the port is open")
     assert "source" not in machine.sh("firewall-cmd --list-rich-rules").stdout

@@ -41,9 +41,6 @@ class Firewall:
     async def set_resolver_ports(self, ports: Any) -> None:
         raise AssertionError("these tests have no DNS server")
 
-    async def prepare_downgrade(self) -> None:
-        pass
-
     async def set_peers(self, addresses: Any) -> None:
         if self.errors:
             raise self.errors.pop()

@@ -104,11 +104,11 @@ def test_a_host_that_still_runs_the_former_version_is_not_upgraded() -> None:
 
 @pytest.mark.parametrize(
     ("installed", "running", "new"),
-    [("0.14.0", "0.14.0", "0.16.0"), ("0.15.0", "0.9.0", "0.16.0"), ("0.16.0", "0.16.0", "0.14.0")],
+    [("0.15.0", "0.15.0", "0.16.90"), ("0.16.0", "0.9.0", "0.17.0"), ("0.17.0", "0.17.0", "0.15.0")],
     ids=["upgrade", "not restarted", "downgrade"],
 )
 def test_a_host_cannot_skip_the_previous_release(installed: str, running: str, new: str) -> None:
     shell, host = Mock(Shell), replace(GOOD, version=installed, report=report(1) | {"Version": running})
-    with pytest.raises(UserError, match=rf"it runs {running}, .* install 0\.15 there first"):
+    with pytest.raises(UserError, match=rf"it runs {running}, .* install 0\.16 there first"):
         upgrading.upgrade(shell, replace(PACKAGE, version=new), host, print, allow_downgrade=True)
     assert not shell.mock_calls

@@ -14,12 +14,12 @@ from tulle.mesh.wire_protocol import Features
     ("changes", "is_refused"),
     [
         ({"Version": "1.0.0"}, False),
-        ({"Version": "0.14.0", "Channels": "tulle-buckets"}, True),
-        ({"Channels": "tulle-buckets"}, False),
-        ({"Channels": "tulle-digests"}, True),
+        ({"Version": "0.15.0"}, True),
+        ({"Version": "0.16.0"}, False),
+        ({}, True),
         ({"TopologyPush": ""}, False),
     ],
-    ids=["later", "too old by number", "previous release", "0.10", "Weave Net"],
+    ids=["later", "too old by number", "previous release", "no version", "Weave Net"],
 )
 def test_an_old_peer_is_refused_by_name_on_both_sides(changes: dict[str, str], is_refused: bool) -> None:
     stage = Stage()
@@ -31,4 +31,4 @@ def test_an_old_peer_is_refused_by_name_on_both_sides(changes: dict[str, str], i
     sent = [event.reason for event in stage.mesh.collect() if isinstance(event, CloseLink)]
     reported = stage.mesh.problems(ProblemKind.TERMS, stage.now.mono)
     assert len(sent) == len(reported) == is_refused
-    assert all("tulle on h2 is older than 0.15" in text for text in (*sent, *reported))
+    assert all("tulle on h2 is older than 0.16" in text for text in (*sent, *reported))

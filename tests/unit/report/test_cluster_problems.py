@@ -1,7 +1,5 @@
 """The problems of all hosts in ``tulle status``: each once, and with its host."""
 
-from typing import Any
-
 import msgspec
 
 from report.reports import recorded
@@ -9,7 +7,7 @@ from testlib.problem_codes import provoked
 from tulle.daemon.status import cluster_metrics
 from tulle.features.map import host_views
 from tulle.features.map.cluster_status import with_cluster
-from tulle.features.map.host_view import HostView, PathView
+from tulle.features.map.host_view import HostView
 from tulle.node import rpc_channel
 from tulle.problems import Code, Problem
 from tulle.report.problem_list import problem_report
@@ -128,34 +126,6 @@ def test_invalid_causes_hide_no_problem() -> None:
         for index, cause in enumerate((1, 0, 2, 99, -1))
     ]
     assert len(lines(view(), view(*problems))) == len(problems)
-
-
-def test_the_previous_release_has_no_details_and_repeats_no_failed_host() -> None:
-    old = HostView(
-        problems=["peer h9 cannot be reached", "the disk is full"],
-        codes=[("host-unreachable", "error"), ("state-unwritable", "error")],
-    )
-    assert lines(view(about(Code.DAEMON_UNREACHABLE, "h9 has no daemon", 9)), old) == [
-        " * h1, h2: h9 has no daemon [daemon-unreachable]",
-        " * h2: the disk is full [state-unwritable]",
-    ]
-    assert len(lines(view(), old)) == 2
-
-
-def test_a_bad_path_between_two_hosts_of_the_previous_release_is_listed_once() -> None:
-    def listed(**path: Any) -> list[str]:
-        ends = (HostView(paths=[PathView(peer=peer(other), **path)]) for other in (3, 2))
-        return lines(view(), *ends)
-
-    (blocked,) = listed(reason="UDP is dropped")
-    assert blocked.startswith(" * h2, h3: no frames get through to h3;")
-    assert blocked.endswith("[path-blocked]")
-    (slow,) = listed(transport="sleeve", reason="port 6784 is closed")
-    assert slow.endswith("[transport-degraded]")
-    (lossy,) = listed(transport="wireguard", loss=0.4)
-    assert "loses packets to h3" in lossy
-    assert listed(transport="wireguard", loss=0.0) == listed(via="h1", reason="both are behind NAT") == []
-    assert lines(view(), HostView(clock=NOW, paths=[PathView(peer=peer(3), reason="no reply")])) == []
 
 
 def test_a_large_cluster_fills_no_pages_and_hides_no_code() -> None:

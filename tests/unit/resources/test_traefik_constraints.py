@@ -4,7 +4,7 @@ from hypothesis import strategies as st
 
 from tulle.errors import UserError
 from tulle.resources.traefik import Labelled
-from tulle.resources.traefik_constraints import check, constraints_of, lacks_labels, selects
+from tulle.resources.traefik_constraints import check, constraints_of, selects
 
 pytestmark = pytest.mark.gate
 
@@ -57,13 +57,10 @@ def test_no_expression_raises(tokens: list[str]) -> None:
     assert selects(["".join(tokens)], SITE) in (True, False)
 
 
-def test_labels_that_an_older_host_has_not_sent_are_not_taken_for_missing() -> None:
+def test_unknown_labels_are_not_taken_for_missing() -> None:
     old = Labelled("site", "10.0.0.2", {"traefik.zone": "public"})
     assert selects(["Label(`traefik.zone`, `public`) && !Label(`traefik.a`, `b`)"], old)
     assert not selects(["!Label(`zone`, `internal`)"], old)
-    assert lacks_labels(["!Label(`zone`, `internal`)"], old)
-    assert not lacks_labels(["Label(`traefik.zone`, `internal`)"], old)
-    assert not lacks_labels(["Label(`zone`, `internal`)"], SITE)
 
 
 def test_the_label_takes_precedence_over_the_docker_providers_settings() -> None:

@@ -77,7 +77,7 @@ def install(
     # 1. Refuse what would fail, before anything is changed.
     given = {flag: value for flag, value in shared.items() if value is not None}
     check_options(peers, invitation, shared)
-    need_root("enable")
+    need_root("up")
     if not path_exists(systemctl.SYSTEMD):
         if in_daemon_pod():
             raise UserError(f"on a Kubernetes node, the DaemonSet starts the daemon; see {DAEMON_PODS}")

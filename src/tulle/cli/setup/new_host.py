@@ -20,7 +20,6 @@ from tulle.cli.service import service, service_settings
 from tulle.cli.service.service_options import configured_path
 from tulle.cli.service.settings_file import SETTINGS
 from tulle.cli.session import DEFAULT_STATE_DIR, Session, inform, note, option_words
-from tulle.cli.setup import not_set_up
 from tulle.cli.setup.admission import UNAUTHENTICATED, not_admitted, wait_for_admission
 from tulle.errors import UserError
 from tulle.host.state import safeguards
@@ -55,7 +54,7 @@ def start(
     show_step("checking the kernel")
     _note_missing_features()
     show_step("starting the service" if uses_service else "starting the daemon")
-    with interruptible(), not_set_up.discarded(session), _undone_on_failure(session):
+    with interruptible(), _undone_on_failure(session):
         if password is not None:
             _write_password(Path(session.state_dir, "password"), password)
         if uses_service:

@@ -1,13 +1,10 @@
-"""The commands that start and stop the systemd service: ``up``, ``down``, and the hidden command ``enable``,
-which the previous release's ``host add`` runs.
-"""
+"""The commands that start and stop the systemd service: ``up`` and ``down``."""
 
 from pathlib import Path
 
 import click
 
 from tulle import __version__
-from tulle.cli.flags import shared_options, unauthenticated_option
 from tulle.cli.service import service, service_settings, systemctl
 from tulle.cli.service.service_options import current_options
 from tulle.cli.session import Session, inform, json_option, note, pass_session, say_result, text_output
@@ -78,29 +75,6 @@ def down(session: Session, as_json: bool) -> None:
     if as_json:
         is_in_use = service.manages(session) and systemctl.is_in_use()
         say_result((is_in_use, session.client.is_running(), service.has_bridge(session)) != before)
-
-
-@click.command()
-@unauthenticated_option
-@shared_options
-@click.argument("peers", nargs=-1, metavar="[ADDRESS...]")
-@json_option()
-@pass_session
-def enable(
-    session: Session, /, peers: tuple[str, ...], unauthenticated: bool, as_json: bool, **shared: str | None
-) -> None:
-    """Install and start the service, now and at boot. Use `init`, `join`, `set` and `up` instead.
-
-    Each ADDRESS is written as for `join`. Addresses and options are written to /etc/default/tulle; other
-    settings there stay.
-    """
-    service.adopt_settings(session)
-    # In an unauthenticated cluster, 0.15's `host add` writes only the peers, and gives no argument.
-    if not peers:
-        has_peers = bool(service_settings.variables().get("TULLE_PEERS"))
-        unauthenticated |= has_peers and not service_settings.has_credentials()
-    service.install(session, peers, None, shared, unauthenticated)
-    _print_running(session, as_json)
 
 
 def _print_running(session: Session, as_json: bool) -> None:

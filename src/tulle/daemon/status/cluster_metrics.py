@@ -46,8 +46,8 @@ class ClusterMetrics:
         """The metrics of the host with this name, peer ID or address. Raises UserError."""
         hosts = self._node.hosts
         host = hosts.find(hosts.resolve_address(target))
-        if self._lacks_subject(host):
-            raise UserError(f"{host.display_name} does not run tulle 0.16 or later; scrape it directly", 502)
+        if self._node.versions.runs_weave_net(host.id):
+            raise UserError(f"{host.display_name} runs Weave Net; scrape it directly", 502)
         if host.id != hosts.me and not self._rates.of(host.id).take(time.monotonic()):
             raise UserError(f"too many scrapes of {host.display_name} (limit {PER_SECOND} per second)", 429)
         return await self._rpc.call(host.id, SUBJECT, None, timeout)
@@ -71,11 +71,8 @@ class ClusterMetrics:
     def _is_target(self, host: Host) -> bool:
         """An unreachable host stays a target, so that Prometheus alerts, unless its absence is intended."""
         if host.connected:
-            return not self._lacks_subject(host)
+            return not self._node.versions.runs_weave_net(host.id)
         return host.role is not Role.EPHEMERAL and host.state is not HostState.LEFT
-
-    def _lacks_subject(self, host: Host) -> bool:
-        return not host.is_current if host.version else self._node.versions.runs_weave_net(host.id)
 
     async def _respond(self, _: None) -> str:
         from tulle.report.metrics import exposition

@@ -141,8 +141,7 @@ class GatewayDns:
         host = await wait_until(lambda: self._with_daemon(hosts), RESTART_TIMEOUT, _PAUSE)
         if host is None:
             raise UserError("none of its hosts has a reachable daemon", 503)
-        # A host with the previous release cannot answer, and names must resolve during an upgrade.
-        if host.id == self._hosts.me or not host.is_current:
+        if host.id == self._hosts.me:
             return None
         return await self._core.rpc.call(host.id, SUBJECT, query)
 

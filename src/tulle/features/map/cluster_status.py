@@ -1,17 +1,17 @@
 """Adds the problems of all hosts to this host's report, for ``tulle status``."""
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Mapping
 
 from msgspec import structs
 
-from tulle.features.map.host_view import HostView, PathView
+from tulle.features.map.host_view import HostView
 from tulle.features.map.network_map import Views
 from tulle.names.short_names import some_of
 from tulle.problems import Code, Problem
-from tulle.report.cluster_problems import UNKNOWN_HOSTS, merge_problems
+from tulle.report.cluster_problems import merge_problems
 from tulle.report.problem_list import problem_report
-from tulle.report.schema import ClusterReport, ProblemReport, Report, SilentHost, nicknames
-from tulle.trace.diagnosis import CLOCKS_DIFFER, MUCH_LOSS
+from tulle.report.schema import ClusterReport, Report, SilentHost, nicknames
+from tulle.trace.diagnosis import CLOCKS_DIFFER
 
 TIMEOUT = 0.8
 """Seconds to wait for other hosts: enough for a round trip around the world, and no long delay if one hangs.
@@ -29,9 +29,7 @@ def with_cluster(report: Report, views: Views, clock: float) -> Report:
     by_host, silent = {report.router.name: [*report.problems, *map(problem_report, wrong_clocks)]}, []
     for host in sorted(views, key=lambda host: names.get(host, "")):
         if isinstance(view := views[host], HostView):
-            by_host[host] = [*view.problem_reports] or _of_previous_release(view)
-            if view.clock is None:  # version 0.15 omits the problems about its paths
-                by_host[host] += map(problem_report, _about_paths(host, view.paths, names))
+            by_host[host] = view.problem_reports
         else:
             silent.append(SilentHost(name=host, nick_name=names.get(host, ""), reason=view))
     return structs.replace(
@@ -49,33 +47,3 @@ def _wrong_clocks(clocks: Mapping[str, float], names: Mapping[str, str]) -> list
     hosts = some_of(f"{names.get(host) or host} ({offset / 60:+.0f} min)" for host, offset in offsets.items())
     facts = f"the clock of {hosts} differs from the others, so applications may reject certificates"
     return [Problem(Code.CLOCK_DIFFERS, facts, "synchronize all clocks with NTP", hosts=tuple(offsets))]
-
-
-def _of_previous_release(view: HostView) -> list[ProblemReport]:
-    """Version 0.15 sends only the line, the code and the severity of each problem."""
-    return [
-        ProblemReport(code=code, severity=severity, text=text, facts=text, remedy="", hosts=UNKNOWN_HOSTS)
-        for text, (code, severity) in zip(view.problems, view.codes, strict=False)
-    ]
-
-
-def _about_paths(host: str, paths: Sequence[PathView], names: Mapping[str, str]) -> Iterator[Problem]:
-    """The problems that a host's paths show, with the subjects that ``problems.about_paths`` gives them."""
-
-    def listed(chosen: Sequence[PathView]) -> str:
-        return some_of(names.get(path.peer) or path.peer for path in chosen)
-
-    def peers(chosen: Sequence[PathView]) -> tuple[str, ...]:
-        return tuple(sorted({path.peer for path in chosen}))
-
-    remedy = "`tulle status connections` shows the reason"
-    if blocked := [path for path in paths if path.reason and not (path.transport or path.via)]:
-        yield Problem(
-            Code.PATH_BLOCKED, f"no frames get through to {listed(blocked)}", remedy, peers(blocked)
-        )
-    if slow := [path for path in paths if path.reason and path.transport]:
-        facts = f"traffic to {listed(slow)} does not use the fastest transport"
-        yield Problem(Code.TRANSPORT_DEGRADED, facts, remedy, peers(slow))
-    if lossy := [path for path in paths if (path.loss or 0) >= MUCH_LOSS]:
-        facts, ends = f"the underlay loses packets to {listed(lossy)}", sorted({host, *peers(lossy)})
-        yield Problem(Code.PACKET_LOSS, facts, "check it, and the load of the hosts", topic=" ".join(ends))

@@ -2,7 +2,7 @@
 
 0.15 started without credentials after ``systemctl enable --now tulle``, and stored the marker ``NOT_SET_UP``.
 A host with that marker still starts, and works as in any unauthenticated cluster. But it opens other
-firewalls only to private addresses, and asks for ``init`` or ``join``. Credentials, ``--unauthenticated`` and
+firewalls only to private addresses, and asks for encryption. Credentials, ``--unauthenticated`` and
 ``host connect`` remove the marker. A host that connects does not.
 """
 
@@ -20,9 +20,8 @@ log = logging.getLogger(__name__)
 NOT_SET_UP = Record("daemon", "not-set-up", b"1")
 SET_UP = Save(NOT_SET_UP.kind, NOT_SET_UP.key, None)
 
-_INIT_OR_JOIN = (
-    "run `tulle init` for a new cluster, or the `tulle join` command that"
-    " `tulle host invite` prints on another host"
+_ENCRYPT_OR_JOIN = (
+    "run `tulle cluster encrypt`, or the `tulle join` command that `tulle host invite` prints on another host"
 )
 _ENCRYPT_OR_LEAVE = (
     "if you know all hosts in `tulle host ls`, run `tulle cluster encrypt`; otherwise run `tulle cluster"
@@ -62,7 +61,7 @@ class Setup(Feature):
             return []
         else:
             return [
-                Problem(Code.NOT_SET_UP, "this host is not set up, and is unauthenticated", _INIT_OR_JOIN)
+                Problem(Code.NOT_SET_UP, "this host is not set up, and is unauthenticated", _ENCRYPT_OR_JOIN)
             ]
-        remedy = _ENCRYPT_OR_LEAVE if others else _INIT_OR_JOIN
+        remedy = _ENCRYPT_OR_LEAVE if others else _ENCRYPT_OR_JOIN
         return [Problem(Code.OPEN_TO_ANYBODY, f"this host is not set up, and {facts}", remedy)]

@@ -34,7 +34,7 @@ from tulle.networks.network import SHARED
 from tulle.node.node_events import HostsChanged
 from tulle.resources.traefik import Labelled
 from tulle.resources.traefik_constraints import LABEL as CONSTRAINTS
-from tulle.resources.traefik_constraints import check, is_label, lacks_labels, selects
+from tulle.resources.traefik_constraints import check, is_label, selects
 from tulle.resources.unapplied import RECREATE, Unapplied, label_of
 
 REPAIR_INTERVAL = 60.0
@@ -113,17 +113,6 @@ class FileProvider:
     def conflicts(self) -> set[str]:
         """The routers in which replicas differ."""
         return {router for encoded in self._encoded.values() for router in encoded.conflicts}
-
-    @property
-    def without_labels(self) -> set[PeerName]:
-        """The hosts with backends to which the constraints cannot be applied."""
-        return {
-            host
-            for directory, networks in self._directories.items()
-            for host, offer in self._offers().items()
-            for backend in _reachable(offer.backends, networks)
-            if lacks_labels(self._constraints[directory], backend)
-        }
 
     def unapplied(self) -> Iterator[Unapplied]:
         own = self._exchange.own or Offer()

@@ -133,7 +133,7 @@ class Firewall:
                     asyncio.to_thread(nft.can_find_sockets),
                     asyncio.to_thread(nft.can_count),
                 )
-                admitted = await asyncio.to_thread(_host_access_members, ADMITTED)
+                admitted = await asyncio.to_thread(tables.MAIN.members, ADMITTED)
                 self.admitted = frozenset(str(ip_address(key_of(member))) for member in admitted)
                 comments = await asyncio.to_thread(self._table.comments) if self.config.resolver else ()
             self._docker_ports = await asyncio.to_thread(tables.DOCKER_PORTS[4].exists)
@@ -159,15 +159,6 @@ class Firewall:
         if self._routes is not None:
             self._routes.close()
         await self.check.stop()
-
-    async def prepare_downgrade(self) -> None:
-        """Call this once when the daemon stops: see ``ruleset.copies_for_downgrade``."""
-        for table, commands in rules.copies_for_downgrade(self.config, self._wanted, self.admitted).items():
-            try:
-                if await asyncio.to_thread(self.tables.own(table).is_in_use):
-                    await asyncio.to_thread(nft.apply_here, commands)
-            except OSError as error:
-                log.warning("a downgrade would lose packets, because %s cannot be changed: %s", table, error)
 
     async def remove(self) -> None:
         """Remove the table, and tulle's rules in chains of other processes."""
@@ -541,7 +532,7 @@ class Firewall:
         self._is_outdated = False
 
     def _write(self) -> None:
-        machines = {key_of(member): member for member in _host_access_members(MACHINES)}
+        machines = {key_of(member): member for member in tables.MAIN.members(MACHINES)}
         sets = self._attached, self.admitted, list(map(nft.expiring_address, machines.values()))
         self._table.write(rules.whole_table(self.config, self._peers, self._wanted, *sets))
 
@@ -566,11 +557,6 @@ class Firewall:
 
     def _notifications_lost(self) -> None:
         self._routes_changed = True
-
-
-def _host_access_members(name: str) -> list[bytes]:
-    """The elements of a set of ``host_access``. In 0.15, it was in that module's table. Blocking."""
-    return [*tables.HOST_ACCESS.members(name), *tables.MAIN.members(name)]
 
 
 def _plain(address: str) -> str:

@@ -22,7 +22,7 @@ from stress.operations.workloads import HOSTS, SHARED_NETWORK, build_image
 from systems.release.build import released_package
 from tulle import __version__
 
-RELEASE = "0.15.0"
+RELEASE = "0.16.0"
 _TESTED, _RELEASED = "/mnt/uploads/tested.deb", "/mnt/uploads/released.deb"
 
 

@@ -3,6 +3,7 @@
 import errno
 import json
 import os
+import sys
 from collections.abc import Callable
 from contextlib import closing
 from pathlib import Path
@@ -41,6 +42,16 @@ def machine(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     monkeypatch.setattr(service, "WRITTEN_UNITS", tmp_path)
     monkeypatch.setattr("os.geteuid", lambda: 0)
     return tmp_path
+
+
+def install(*peers: str, **shared: str) -> int:
+    """Run the step that `init`, `join` and `up` have in common. Returns their exit status."""
+    try:
+        service.install(Session(TULLE), peers, None, shared)
+    except UserError as error:
+        print(f"tulle: {error}", file=sys.stderr)
+        return 1
+    return 0
 
 
 def test_the_units_run_the_executable_that_wrote_them() -> None:
@@ -122,7 +133,7 @@ def test_a_peer_is_not_lost_in_a_file_that_systemd_misreads(
 ) -> None:
     monkeypatch.setattr(systemctl, "SYSTEMD", machine)
     (machine / "default").write_bytes(before)
-    assert run(TULLE, ["enable", "192.0.2.1"]) == 1
+    assert install("192.0.2.1") == 1
     assert f"tulle: {machine}/default: " in capsys.readouterr().err
     assert (machine / "default").read_bytes() == before
     assert [file.name for file in machine.iterdir()] == ["default"]
@@ -130,14 +141,14 @@ def test_a_peer_is_not_lost_in_a_file_that_systemd_misreads(
 
 @pytest.mark.usefixtures("machine")
 def test_no_systemd(capsys: pytest.CaptureFixture[str]) -> None:
-    assert run(TULLE, ["enable", "192.0.2.1"]) == 1
+    assert install("192.0.2.1") == 1
     said = capsys.readouterr().err
     assert "does not use systemd" in said
     assert "`tulle daemon run`" in said
     assert said.count("\n") == 1
 
 
-@pytest.mark.parametrize("command", ["enable", "down"])
+@pytest.mark.parametrize("command", ["up", "down"])
 def test_no_root(
     command: str, machine: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -148,7 +159,7 @@ def test_no_root(
 
 
 def test_an_invalid_peer_changes_nothing(machine: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    assert run(TULLE, ["enable", "http://192.0.2.1"]) == 2
+    assert run(TULLE, ["join", "http://192.0.2.1"]) == 2
     assert "192.0.2.1" in capsys.readouterr().err
     assert not list(machine.iterdir())
 
@@ -161,7 +172,7 @@ def test_two_installations(
     other.touch()
     monkeypatch.setattr(systemctl, "SYSTEMD", machine)
     monkeypatch.setattr(systemctl, "run", answering(f"[Service]\nExecStart={other} launch\n"))
-    assert run(TULLE, ["enable"]) == 1
+    assert install() == 1
     assert f"run `{other} down` first" in capsys.readouterr().err
     assert list(machine.iterdir()) == [other]
 
@@ -176,7 +187,7 @@ def test_the_service_of_an_installation_that_is_disabled_is_taken_over(
     cat = f"[Service]\nExecStart={other} launch\n"
     monkeypatch.setattr(systemctl, "run", answering(cat, failing=("is-enabled", "is-active")))
     monkeypatch.setattr(kernel_features, "_missing", list)
-    assert run(TULLE, ["enable", "192.0.2.1"]) == 0, capsys.readouterr().err
+    assert install("192.0.2.1") == 0, capsys.readouterr().err
     assert f"ExecStart={service._own_executable()} daemon run" in (machine / "tulle.service").read_text()
     assert service_settings.variables() == {"TULLE_PEERS": "192.0.2.1"}
 
@@ -189,7 +200,7 @@ def test_a_machine_that_cannot_run_the_daemon(
     monkeypatch.setattr(systemctl, "SYSTEMD", machine)
     monkeypatch.setattr(systemctl, "run", answering(""))
     monkeypatch.setattr(kernel_features, "_missing", lambda: [lack])
-    assert run(TULLE, ["enable"]) == 1
+    assert install() == 1
     assert "nftables is missing: load the kernel module nf_tables" in capsys.readouterr().err
     assert not list(machine.iterdir())
 
@@ -213,7 +224,7 @@ def test_an_invited_host_needs_no_other_password(systemd: Path) -> None:
         f'TULLE_INVITATION="{invitation}"',
     ]
     assert run(TULLE, ["join", "--invitation", "tulle1x", "192.0.2.1"]) == 2
-    assert run(TULLE, ["enable", "--mtu", "wide"]) == 2
+    assert run(TULLE, ["set", "--mtu", "wide"]) == 2
 
 
 @pytest.mark.slow
@@ -254,16 +265,15 @@ def systemd(machine: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     return machine / "default"
 
 
-@pytest.mark.parametrize("command", ["enable", "set"])
-def test_an_empty_option_erases_no_other_and_can_be_set_again(systemd: Path, command: str) -> None:
+def test_an_empty_option_erases_no_other_and_can_be_set_again(systemd: Path) -> None:
     systemd.write_text(
         'TULLE_OPTIONS="--password-file /etc/pw --host=192.0.2.1"\nTULLE_TRUSTED_SUBNETS=10.0.0.0/16\n'
     )
-    assert run(TULLE, [command, "--trusted-subnets", ""]) == 0
+    assert run(TULLE, ["set", "--trusted-subnets", ""]) == 0
     assert service_settings.variables() == {
         "TULLE_OPTIONS": "--password-file /etc/pw --host=192.0.2.1 --trusted-subnets ''"
     }
-    assert run(TULLE, [command, "--trusted-subnets", "10.1.0.0/16"]) == 0
+    assert run(TULLE, ["set", "--trusted-subnets", "10.1.0.0/16"]) == 0
     assert service_settings.variables() == {
         "TULLE_OPTIONS": "--password-file /etc/pw --host=192.0.2.1",
         "TULLE_TRUSTED_SUBNETS": "10.1.0.0/16",
@@ -474,15 +484,14 @@ def test_init_writes_the_password_only_where_the_service_reads_it(
     assert (state / "password").exists() == systemd.with_name("tulle.service").exists() == (status == 0)
 
 
-@pytest.mark.parametrize("command", ["up", "enable"])
 def test_an_unusable_backup_enables_no_service(
-    systemd: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], command: str
+    systemd: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setattr(systemctl, "run", answering("", failing=("is-enabled", "is-active")))
     state = systemd.with_name("state")
     state.mkdir()
     (state / "tulle.db").touch()
-    assert run(TULLE, [command]) == 1
+    assert run(TULLE, ["up"]) == 1
     assert "tulle.db cannot be used (it is empty)" in capsys.readouterr().err
     assert list(systemd.parent.iterdir()) == [state]
 
@@ -529,9 +538,9 @@ def test_an_option_of_a_later_version_blocks_no_command_and_can_be_unset(
 @pytest.mark.parametrize("name", ["TULLE_PUBLISHED_PORT", "TULLE_JOIN_TOKEN", "TULLE_PASSPHRASE"])
 def test_an_unknown_setting_that_may_guard_security_blocks_the_start(systemd: Path, name: str) -> None:
     systemd.write_text(f"{name}=443\n")
-    assert run(TULLE, ["enable"]) == 1
+    assert install() == 1
     assert run(TULLE, ["set", "--unset", name]) == 0
-    assert run(TULLE, ["enable"]) == 0
+    assert install() == 0
 
 
 def starting(*shown: str) -> Callable[..., object]:
@@ -589,7 +598,7 @@ def test_a_masked_service_is_refused(
     systemd: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setattr(systemctl, "run", answering("LoadState=masked"))
-    assert run(TULLE, ["enable", "--mtu", "1300"]) == 1
+    assert install(mtu="1300") == 1
     assert "`systemctl unmask tulle`" in capsys.readouterr().err
     assert not list(systemd.parent.iterdir())
 
@@ -611,39 +620,29 @@ def test_the_package_removes_only_another_installations_units(
     mask.symlink_to("/dev/null")
     monkeypatch.setattr(service, "_own_executable", lambda: str(service.PACKAGED))
     monkeypatch.setattr(systemctl, "run", answering(unit.read_text(), failing=("is-enabled", "is-active")))
-    assert run(TULLE, ["enable"]) == 0
+    assert install() == 0
     assert (unit.exists(), mask.is_symlink()) == (is_kept, True)
     assert (service._executable_of_unit() == str(service.PACKAGED)) == is_kept
 
 
 def test_a_written_unit_is_kept_once_it_is_edited(systemd: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(service, "_own_executable", lambda: "/opt/first/tulle")
-    assert run(TULLE, ["enable"]) == 0
+    assert install() == 0
     unit = systemd.with_name("tulle.service")
     edited = unit.read_text().replace("RestartSec=2", "RestartSec=9")
     unit.write_text(edited)
     monkeypatch.setattr(systemctl, "run", answering(edited))
-    assert run(TULLE, ["enable"]) == 0
+    assert install() == 0
     service.uninstall()
     assert [file.read_text() for file in systemd.parent.glob("tulle*")] == [edited]
     monkeypatch.setattr(service, "_own_executable", lambda: "/opt/second/tulle")
-    assert run(TULLE, ["enable"]) == 1
+    assert install() == 1
 
 
 def test_set_refuses_an_option_that_contradicts_the_peers(systemd: Path) -> None:
     systemd.write_text("TULLE_PEERS=h2\n")
     assert run(TULLE, ["set", "--resume"]) == 2
     assert run(TULLE, ["set", "--resume", "--unset", "peers"]) == 0
-
-
-@pytest.mark.parametrize(
-    ("option", "advice"), [("--invitation", "`tulle join --invitation"), ("--cni", "`tulle set --cni`")]
-)
-def test_a_removed_option_of_enable_names_its_successor(
-    systemd: Path, capsys: pytest.CaptureFixture[str], option: str, advice: str
-) -> None:
-    assert run(TULLE, ["enable", option]) == 2
-    assert advice in capsys.readouterr().err
 
 
 def test_set_replaces_options_that_span_lines(systemd: Path) -> None:
@@ -686,7 +685,7 @@ def test_an_installation_that_the_service_cannot_see_is_refused(
     monkeypatch.setattr(systemctl, "run", answering("", failing=("is-enabled", "is-active")))
     monkeypatch.setattr(kernel_features, "_missing", list)
     monkeypatch.setattr(service, "_installed_paths", lambda program: [f"{directory}/venv/bin/tulle"])
-    assert run(TULLE, ["enable", "192.0.2.1"]) == 1
+    assert install("192.0.2.1") == 1
     assert f"the service has its own {directory}" in capsys.readouterr().err
     assert not list(machine.iterdir())
 

@@ -81,7 +81,7 @@ def test_containers_rules_and_settings_stay(opened: Open, version: str) -> None:
     assert len(NetworkRecords(MagicMock(), records, None).all()) == (version == "0.8")
 
 
-@pytest.mark.parametrize("version", ["0.3", "0.5", "0.10", "0.12", "0.15"])
+@pytest.mark.parametrize("version", ["0.3", "0.5", "0.10", "0.12", "0.15", "0.16"])
 def test_docker_containers_and_the_names_of_other_hosts_stay(opened: Open, version: str) -> None:
     """e2e/compatibility/test_stored_state.py starts a daemon on these states, and checks the rest."""
     records = opened(version)

@@ -19,7 +19,7 @@ from tulle.resources.policy import NOBODY
 GARBAGE = b"\xff\x00garbage"
 
 
-@pytest.fixture(params=["0.1", "0.6", "0.8", "0.10", "0.15"])
+@pytest.fixture(params=["0.1", "0.6", "0.8", "0.10", "0.15", "0.16"])
 def store(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Store]:
     """With the state of a released version."""
     with closing(Store(write_state(request.param, tmp_path))) as opened:

@@ -5,11 +5,14 @@ from unittest.mock import AsyncMock, MagicMock, Mock
 import dns.message
 import dns.rcode
 import pytest
+from node.host_rows import host_row
 
 from testlib.problem_codes import provoked
+from tulle import __version__
 from tulle.errors import UserError
 from tulle.features.gateways import dns as gateway_dns
 from tulle.host.containers import netns_lookup
+from tulle.mesh.releases import OLDEST_PEER_NAME
 from tulle.problems import Code
 
 ME, GATEWAY = 1, 2
@@ -18,22 +21,22 @@ REPLY = dns.message.make_response(QUERY).to_wire()
 
 
 def relay_and_client(
-    monkeypatch: pytest.MonkeyPatch, is_connected: Mock, is_current: bool = True
+    monkeypatch: pytest.MonkeyPatch, is_connected: Mock, version: str = __version__
 ) -> tuple[gateway_dns.GatewayDns, Mock]:
     client = Mock(mac="mac")
     monkeypatch.setattr(netns_lookup, "run_inside", AsyncMock(return_value=client.mac))
     core = Mock(rpc=Mock(call=AsyncMock(return_value=REPLY)))
     core.kernel.veths.endpoints.beside.return_value = [client]
     hosts = core.runner.node.hosts = MagicMock(me=ME, is_connected=is_connected)
-    hosts.__getitem__.return_value = Mock(id=GATEWAY, is_current=is_current)
+    hosts.__getitem__.return_value = host_row(GATEWAY, "gateway", version=version)
     relay = gateway_dns.GatewayDns(core, Mock(to_internet={client.network.name: [GATEWAY]}), Mock(), Mock())
     return relay, client
 
 
 async def forward(
-    monkeypatch: pytest.MonkeyPatch, is_connected: Mock, is_current: bool = True
+    monkeypatch: pytest.MonkeyPatch, is_connected: Mock, version: str = __version__
 ) -> bytes | None:
-    relay, client = relay_and_client(monkeypatch, is_connected, is_current)
+    relay, client = relay_and_client(monkeypatch, is_connected, version)
     return await relay.forward(client, None, QUERY.to_wire(), tcp=False)
 
 
@@ -48,10 +51,10 @@ async def test_a_query_fails_if_that_daemon_stays_down(monkeypatch: pytest.Monke
     assert dns.message.from_wire(reply or b"").rcode() == dns.rcode.SERVFAIL
 
 
-async def test_the_hosts_servers_answer_while_the_gateway_runs_the_previous_release(
+async def test_a_gateway_with_the_previous_release_resolves_the_names_too(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    assert await forward(monkeypatch, Mock(return_value=True), is_current=False) is None
+    assert await forward(monkeypatch, Mock(return_value=True), version=f"{OLDEST_PEER_NAME}.0") == REPLY
 
 
 async def test_status_says_why_until_a_lookup_succeeds(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -138,7 +138,7 @@ class NetworkPublisher:
     def _definition(self, listed: ListedNetwork, record: NetworkRecord, generation: int = 0) -> Network:
         in_shared_range = self._ipam.covers(record.subnet)  # there, each address represents itself
         wanted = definition(listed, record, self._networks.own_name, in_shared_range)
-        if wanted.ip_range is not None and not in_shared_range and not self._networks.has_older_hosts():
+        if wanted.ip_range is not None and not in_shared_range:
             wanted = msgspec.structs.replace(wanted, labels={**wanted.labels, ALLOCATES_IN_RANGE: "true"})
         wanted = wanted.with_ipv6_default(self._networks.ipv6_by_default)
         return msgspec.structs.replace(wanted, generation=generation)
