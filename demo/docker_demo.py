@@ -13,8 +13,8 @@ from pathlib import Path
 
 from presentation import Demo, Stage, run_demo
 
-from lab import Lab, firewalls
-from lab.engines import IMAGE, Engine, missing
+from lab import Lab, firewalls, run
+from lab.engines import CLIENT, IMAGE, Engine, missing
 
 COMPOSE = Path(__file__).with_name("compose")
 ASKED = 40
@@ -28,6 +28,8 @@ class DockerDemo(Demo):
         self.engines = [Engine(lab, f"host{number}") for number in (1, 2, 3)]
         super().__init__(lab, stage, [engine.host for engine in self.engines])
         self.one, self.two, self.three = self.hosts
+        has_plugin = run([CLIENT, "compose", "version"], check=False).returncode == 0
+        self.compose_command = "docker compose" if has_plugin else "docker-compose"
 
     def steps(self) -> None:
         self.launch()
@@ -48,14 +50,20 @@ class DockerDemo(Demo):
         """Whether these hosts know that many addresses of the name web."""
         return all(len(self.known(number, f"web.{NETWORK}")) == count for number in numbers)
 
+    def container(self, number: int, service: str, index: int = 1) -> str:
+        """The name of a service's container on a host: app-web-1, or app_web_1 with Debian 12's Compose."""
+        named = f"--filter=name=^app.{service}.{index}$"
+        return self.engines[number - 1].docker("ps", "--all", named, "--format={{.Names}}").stdout.strip()
+
     def ask(self, number: int) -> set[str]:
         """Let the client on a host ask for ``web`` many times, and show it: who answered."""
-        printed = self.stage.type(self.hosts[number - 1], f"docker exec app_client_1 ask web 80 {ASKED}")
+        client = self.container(number, "client")
+        printed = self.stage.type(self.hosts[number - 1], f"docker exec {client} ask web 80 {ASKED}")
         return {line.split()[1] for line in printed.splitlines()}
 
     def replica(self, number: int, index: int = 1) -> str:
         """What a replica on a host answers: its host name, which is its short id."""
-        ident = self.engines[number - 1].inspect(f"app_web_{index}")["Id"]
+        ident = self.engines[number - 1].inspect(self.container(number, "web", index))["Id"]
         return str(ident)[:12]
 
     # --- steps ----------------------------------------------------------------------------------------------
@@ -103,7 +111,7 @@ class DockerDemo(Demo):
         )
         self.stage.type(self.one, "tail -n 2 docker-compose.yml")
         for host in self.hosts:
-            self.stage.type(host, "docker-compose -p app up -d")
+            self.stage.type(host, f"{self.compose_command} -p app up -d")
         self.stage.claim("every host knows three replicas", lambda: self.replicas(3, 1, 2, 3))
         answered = self.ask(1)
         replicas = {self.replica(number) for number in (1, 2, 3)}
@@ -114,15 +122,15 @@ class DockerDemo(Demo):
             "A replica is killed",
             "Its address is removed from DNS on all hosts, so clients use the other replicas.",
         )
-        dead = self.replica(2)
-        self.stage.type(self.two, "docker kill app_web_1")
+        dead, name = self.replica(2), self.container(2, "web")
+        self.stage.type(self.two, f"docker kill {name}")
         self.stage.claim("every host knows two replicas", lambda: self.replicas(2, 1, 2, 3))
         answered = self.ask(3)
         self.stage.claim(
             "only the other replicas respond, and no request fails",
             lambda: dead not in answered and "nobody" not in answered,
         )
-        self.stage.type(self.two, "docker start app_web_1")
+        self.stage.type(self.two, f"docker start {name}")
         self.stage.claim("after its restart, every host knows it", lambda: self.replicas(3, 1, 2, 3))
 
     def proxy(self) -> None:
@@ -146,7 +154,7 @@ class DockerDemo(Demo):
         self.stage.claim("host1 finds its side's two replicas", lambda: self.replicas(2, 1, 2), timeout=90)
         self.stage.claim("host3 finds its own", lambda: self.replicas(1, 3), timeout=90)
         self.stage.type(self.two, f"docker run -d --init --name left --network tulle {IMAGE} sleep infinity")
-        self.stage.type(self.three, "docker-compose -p app up -d --scale web=2")
+        self.stage.type(self.three, f"{self.compose_command} -p app up -d --scale web=2")
         self.stage.claim("host3 finds the new replica", lambda: self.replicas(2, 3))
         self.stage.type(self.one, f"docker run --rm --network tulle {IMAGE} ping -c 1 left")
         answered = self.ask(3)

@@ -1,5 +1,4 @@
-# One file for every host: `docker-compose up -d` on each gives the application a replica there.
-version: "3.5"
+# One file for every host: `docker compose up -d` on each gives the application a replica there.
 services:
   web:
     image: busybox:lab
