@@ -16,13 +16,18 @@ unexport PYTHONDONTWRITEBYTECODE
 # All targets are commands.
 .PHONY: $(shell sed -nE 's/^([a-z0-9-]+):.*/\1/p' Makefile)
 
-COMMON_TARGETS := demo|demo-docker|test|unit|lint|format|test-slow|deb|docs|help-all
+COMMON_TARGETS := install|demo|demo-docker|test|unit|lint|format|test-slow|deb|docs|help-all
 
 help:
 	@$(MAKE) --no-print-directory help-all | grep -E '^  make ($(COMMON_TARGETS)) '
 
 help-all: ## list all targets
 	@awk -F ':.*## ' '/^##@/ { printf "\n%s\n", substr($$0, 5) } /^[a-z0-9-]+:.*## / { printf "  make %-12s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
+
+##@ Installation
+
+install: ## build the Debian package for this machine, and install it (as root)
+	@scripts/install
 
 ##@ Demos
 
@@ -97,15 +102,15 @@ test-long: ## the end-to-end cases that take long or need large downloads (as ro
 	@$(VENV_PYTHON) -m pytest -q -n 2 -m long tests
 	@PYTEST_ADDOPTS="-m long" TESTS=tests/systems/compose scripts/test-docker $(NEW_ENGINE)
 
-test-fresh: ## the last commit as `make test` finds it on a fresh Debian 12 (as root)
-	@scripts/setup test
-	@scripts/test-fresh
+test-fresh: ## the README's commands in a clone of the last commit, on bare Debian systems; MARKS=gate COMMIT= (as root)
+	@scripts/setup systems
+	@COMMIT='$(COMMIT)' $(VENV_PYTHON) -m pytest -q -n 2 --dist load -m '$(MARKS)' $(if $(CASES),-k '$(CASES)') tests/systems/fresh
 
 test-docker: ## the Docker tests with the installed engine and those of newer Debian releases, or ENGINE=DIRECTORY (as root)
 	@scripts/setup test
 	@scripts/test-docker $(or $(ENGINE),installed trixie sid)
 
-test-compose: ## a project on two hosts with the current Docker Compose and engine; needs Compose 5 or micromamba (as root)
+test-compose: ## a project on two hosts with the current Docker Compose and engine (as root)
 	@scripts/setup test
 	@scripts/docker-compose >/dev/null
 	@PYTEST_ADDOPTS="-m 'not long'" TESTS=tests/systems/compose scripts/test-docker $(NEW_ENGINE)
@@ -115,17 +120,16 @@ test-compose-files: ## compare the Compose files below DIR= with Docker's bridge
 	@$(WITH_NEW_ENGINE) PYTHONPATH=tests $(VENV_PYTHON) -m systems.compose_files \
 	  '$(or $(DIR),$(error specify a directory of Compose files with DIR=))' $(if $(LIMIT),--limit $(LIMIT)) $(if $(RESULTS),--results '$(RESULTS)')
 
-test-applications: ## real clustered servers on a bridge and on tulle, and the quick start's project in a browser; CASES=Consul; needs micromamba (as root)
+test-applications: ## real clustered servers on a bridge and on tulle, and the quick start's project in a browser; CASES=Consul (as root)
 	@scripts/setup systems
 	@$(WITH_NEW_ENGINE) $(VENV_PYTHON) -m pytest -v tests/systems/applications $(if $(CASES),-k '$(CASES)')
 
-test-nomad: ## jobs of a real Nomad on its bridge and on tulle; needs Nomad or micromamba (as root)
+test-nomad: ## jobs of a real Nomad on its bridge and on tulle (as root)
 	@scripts/setup test
-	@command -v nomad >/dev/null || test -x build/nomad/bin/nomad || \
-	  micromamba create --quiet --yes --prefix "$$PWD/build/nomad" --channel conda-forge nomad
-	@PATH="$$PATH:$$PWD/build/nomad/bin" $(VENV_PYTHON) -m pytest -q tests/systems/nomad
+	@command -v nomad >/dev/null || PATH="$$(scripts/conda nomad nomad)/bin:$$PATH"; \
+	  $(VENV_PYTHON) -m pytest -q tests/systems/nomad
 
-test-stack: ## docs/second-server.md with Traefik, ACME and PostgreSQL on two Debian 13 systems; needs micromamba (as root)
+test-stack: ## docs/second-server.md with Traefik, ACME and PostgreSQL on two Debian 13 systems (as root)
 	@scripts/setup systems
 	@$(VENV_PYTHON) -m pytest -q -s tests/systems/install/test_second_server.py
 

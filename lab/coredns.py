@@ -3,8 +3,8 @@
 import io
 import tarfile
 
-from lab import run
-from lab.kubernetes import ROOT, Cluster, Node, Pod, image
+from lab.conda import conda_prefix
+from lab.kubernetes import Cluster, Node, Pod, image
 
 IMAGE = "lab.invalid/coredns:1"
 COREFILE = b".:53 {\n  errors\n  kubernetes cluster.local in-addr.arpa ip6.arpa\n}\n"
@@ -12,7 +12,7 @@ COREFILE = b".:53 {\n  errors\n  kubernetes cluster.local in-addr.arpa ip6.arpa\
 
 def start_coredns(cluster: Cluster, node: Node) -> Pod:
     """Start a pod behind the Service ``coredns``, whose address is in the resolv.conf of all pods."""
-    prefix = run([ROOT / "scripts/conda-program", "coredns", "1.8"], timeout=600).stdout.strip()
+    prefix = conda_prefix("coredns", "1.8")
     layer = io.BytesIO()
     with tarfile.open(fileobj=layer, mode="w") as archive:
         archive.add(f"{prefix}/bin/coredns", "coredns")

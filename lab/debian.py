@@ -10,6 +10,7 @@ import os
 import subprocess
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -27,8 +28,8 @@ BOOT = Path(__file__).with_name("boot-debian")
 
 def fresh_root(suite: str, *packages: str) -> Path:
     """The files of a release, with these packages installed too; made once."""
-    make = [REPOSITORY / "scripts" / "debian-root", suite, *PACKAGES, *packages]
-    return Path(run(make, timeout=3600).stdout.strip())
+    made = run([REPOSITORY / "scripts" / "debian-root", suite, *PACKAGES, *packages], timeout=3600)
+    return Path(made.stdout.strip())
 
 
 def cgroups() -> Path:
@@ -115,6 +116,17 @@ class Debian:
         """Run a shell script as root on this machine."""
         return run(self.words("/bin/sh", "-ec", script), check=check, timeout=timeout)
 
+    def sh_with_downloads(self, script: str, timeout: float = 300) -> subprocess.CompletedProcess[str]:
+        """As ``sh``, but in the network of the machine that runs the lab, so that it can download."""
+        resolver = self.root / "etc/resolv.conf"
+        own = resolver.read_bytes()
+        run([REPOSITORY / "scripts/download-settings", f"{self.root}/"])
+        words = [word for word in self.words("/bin/sh", "-ec", script) if word != "--net"]
+        try:
+            return run(words, timeout=timeout)
+        finally:
+            resolver.write_bytes(own)
+
     def start(self, *command: str, log: Path) -> subprocess.Popen[str]:
         """Start a command on this machine and go on."""
         with log.open("w") as output:
@@ -140,7 +152,7 @@ class Debian:
 
     def put(self, file: Path) -> str:
         """Copy a file or directory to this machine; its path there."""
-        pack = ["tar", "-C", file.parent, "-c", file.name]
+        pack = ["tar", "-C", str(file.parent), "-c", file.name]
         with subprocess.Popen(pack, stdout=subprocess.PIPE) as packed:
             subprocess.run(self.words("tar", "-C", "/mnt", "-x"), stdin=packed.stdout, check=True)
         assert packed.returncode == 0
@@ -150,7 +162,7 @@ class Debian:
         self._process.kill()
         self._process.wait()
         for group in sorted(self._cgroup.rglob("*/"), reverse=True):
-            wait_until(lambda group=group: _removed(group), what="the machine's processes are gone")
+            wait_until(partial(_removed, group), what="the machine's processes are gone")
         wait_until(lambda: _removed(self._cgroup), what="the machine's processes are gone")
 
     def words(self, *command: str) -> list[str]:

@@ -105,7 +105,8 @@ class KubeadmCluster(Cluster):
         return {"apiVersion": _KUBEADM_API, "kind": "ClusterConfiguration", "networking": networking}
 
     def _configuration(self, version: str) -> Path:
-        cluster = self._users_configuration() | {"kubernetesVersion": version, "imageRepository": _REPOSITORY}
+        cluster: dict[str, Any] = {**self._users_configuration(), "kubernetesVersion": version}
+        cluster["imageRepository"] = _REPOSITORY
         cluster["networking"]["serviceSubnet"] = self.service_ranges[0]
         patches = {"directory": str(self._patches())}
         node = {"apiVersion": _KUBEADM_API, "kind": "InitConfiguration", "patches": patches}
@@ -133,7 +134,12 @@ class KubeadmCluster(Cluster):
         wait_until(lambda: kubeadm.poll() is not None or all(map(Path.exists, needed)), 300, interval=0.5)
         assert kubeadm.poll() is None, log.read_text()
         self.start_kubelet(node)
-        wait_until(lambda: node.check_programs() or kubeadm.poll() is not None, 400, interval=0.5)
+
+        def has_exited() -> bool:
+            node.check_programs()
+            return kubeadm.poll() is not None
+
+        wait_until(has_exited, 400, interval=0.5)
         assert kubeadm.returncode == 0, log.read_text()
 
     def start_kubelet(self, node: Node) -> None:

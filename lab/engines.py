@@ -25,6 +25,7 @@ import socket
 import subprocess
 import sys
 from collections.abc import Sequence
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -77,7 +78,7 @@ def _options_for(dockerd: str) -> list[str]:
 
 def matching_client() -> str:
     """The client of the engine's own version."""
-    beside = Path(shutil.which("dockerd")).with_name("docker")
+    beside = Path(shutil.which("dockerd") or "/usr/sbin/dockerd").with_name("docker")
     return str(beside) if beside.exists() else CLIENT
 
 
@@ -380,7 +381,7 @@ def remove_engine(name: str) -> None:
         _thaw(group)
     for group in groups:
         try:
-            wait_until(lambda group=group: _remove_groups(group), _GONE, f"{group} is empty")
+            wait_until(partial(_remove_groups, group), _GONE, f"{group} is empty")
         except AssertionError as error:
             print(f"left behind: {error}", file=sys.stderr)
 

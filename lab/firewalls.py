@@ -54,7 +54,7 @@ def start_ufw(host: EngineHost, programs: Path) -> None:
 def ufw(host: EngineHost, *arguments: str) -> str:
     """Run the command on a host where ``start_ufw`` has installed it."""
     place = host.directory / "ufw"
-    command = [PYTHON, place / "usr/sbin/ufw", f"--rootdir={place}", f"--datadir={place}"]
+    command = PYTHON, place / "usr/sbin/ufw", f"--rootdir={place}", f"--datadir={place}"
     return host.run(*command, *arguments, env=_environment(place)).stdout
 
 

@@ -82,14 +82,14 @@ def _execve_unless_daemon(path: str, argv: list[str], variables: Mapping[str, st
 def _run_tulle() -> None:
     from tulle.cli.main import main as run_command
 
-    os.execve = _execve_unless_daemon
+    os.execve = _execve_unless_daemon  # type: ignore[assignment]  # tulle passes only these types
     with suppress(_BecomeDaemon):
         try:
             run_command()
         except SystemExit as ended:
             sys.stdout.flush()
             sys.stderr.flush()
-            os._exit(ended.code or 0)  # freeing all modules would take longer than the command
+            os._exit(int(ended.code or 0))  # freeing all modules would take longer than the command
     runpy.run_module(_DAEMON, run_name="__main__")
 
 

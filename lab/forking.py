@@ -124,9 +124,9 @@ def _server(number: int) -> socket.socket:
     """The socket for requests. The server lives as long as this process."""
     requests, server_end = socket.socketpair(type=socket.SOCK_SEQPACKET)
     with server_end:
-        command = [sys.executable, "-P", Path(__file__).with_name("fork_server.py")]
+        command = sys.executable, "-P", Path(__file__).with_name("fork_server.py")
         server = subprocess.Popen(
-            command, stdin=server_end, stdout=subprocess.DEVNULL, env=_SERVER_ENVIRONMENT
+            command, stdin=server_end.fileno(), stdout=subprocess.DEVNULL, env=_SERVER_ENVIRONMENT
         )
     atexit.register(server.wait)
     atexit.register(server.kill)

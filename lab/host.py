@@ -186,7 +186,7 @@ class Host(Namespace):
     def invite(self) -> str:
         """A join token for one host."""
         self.wait_ready()
-        return self.json("host", "invite")["invitation"]
+        return str(self.json("host", "invite")["invitation"])
 
     def _provide_password(self) -> None:
         """Before the first start, as ``tulle init`` and ``tulle join --password-file`` do."""

@@ -201,7 +201,8 @@ class Node(EngineHost):
 
     def processes_of(self, pod: str) -> list[int]:
         """Those of the pod with this uid."""
-        found, files = [], []
+        found: list[int] = []
+        files: list[Path] = []
         for root in (_CGROUPS / "pids" / self.name, _CGROUPS / self.name):
             for qos_class in ("", "*/"):  # not `**`, which fails if another pod's cgroup vanishes meanwhile
                 with contextlib.suppress(FileNotFoundError):
@@ -232,7 +233,9 @@ class Pod(Namespace):
 class Cluster:
     """Returns when all nodes are registered. Subclasses have the ranges and paths of distributions."""
 
-    pod_ranges, service_ranges, dns = PODS, SERVICES, DNS
+    pod_ranges: tuple[str, ...] = PODS
+    service_ranges: tuple[str, ...] = SERVICES
+    dns = DNS
     containerd = containerd_configuration()
     controller_flags: tuple[str, ...] = ()
     node_kind = Node

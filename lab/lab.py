@@ -6,6 +6,7 @@ import secrets
 import tempfile
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
+from functools import partial
 from http.client import HTTPException
 from ipaddress import IPv4Address, IPv6Address
 from pathlib import Path
@@ -90,17 +91,20 @@ class Lab:
         """What a container engine on the host ``name`` starts must go when the lab goes."""
         self._reaper.remember("engine", name)
 
-    def host[H: Host](
+    def host[H: Host = Host](
         self,
         short: str | None = None,
         mtu: int = 1500,
         plugged: bool = True,
-        kind: type[H] = Host,
+        kind: type[H] = Host,  # type: ignore[assignment]  # https://github.com/python/mypy/issues/3737
         families: str = "",
     ) -> H:
         """A new host on the switch (or without a link, for ``Nat.host``), without a daemon."""
         number = len(self.hosts) + 1
-        both = {"4": IPv4Address("10.99.0.0") + number, "6": IPv6Address("fd99::") + number}
+        both: dict[str, IPv4Address | IPv6Address] = {
+            "4": IPv4Address("10.99.0.0") + number,
+            "6": IPv6Address("fd99::") + number,
+        }
         addresses = [both[family] for family in families or self.families]
         short = short or f"h{number}"
         directory = self.directory / short
@@ -155,9 +159,7 @@ class Lab:
     def wait_connected(self, hosts: Sequence[Host], timeout: float = 40) -> None:
         """Until every one of these hosts has an established connection to every other one."""
         for host in hosts:
-            wait_until(
-                lambda host=host: self.sees_all(host, hosts), timeout, f"{host.short} is connected to all"
-            )
+            wait_until(partial(self.sees_all, host, hosts), timeout, f"{host.short} is connected to all")
 
     @staticmethod
     def sees_all(host: Host, hosts: Sequence[Host]) -> bool:

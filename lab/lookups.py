@@ -48,7 +48,7 @@ def build_clients(directory: Path, with_go: bool = False) -> list[str]:
         run([compiler, "-static", "-pthread", "-o", directory / name, source])
     if with_go and shutil.which("go"):
         settings = {"CGO_ENABLED": "0", "GOCACHE": str(Path(__file__).parents[1] / "build" / "go-cache")}
-        build = ["go", "build", "-o", directory / "go", source.with_suffix(".go")]
+        build = "go", "build", "-o", directory / "go", source.with_suffix(".go")
         run(build, env={**os.environ, **settings}, timeout=600)
     return sorted(file.name for file in directory.iterdir())
 

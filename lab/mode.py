@@ -50,5 +50,5 @@ def marked_mode(*owners: object) -> Mode:
         marks = getattr(owner, "pytestmark", [])
         for mark in marks if isinstance(marks, list) else [marks]:
             if mark.name == "mode":
-                return mark.args[0]
+                return Mode(mark.args[0])
     return Mode.README

@@ -13,7 +13,7 @@ _ENVIRONMENT = {"PATH": "/usr/sbin:/usr/bin:/sbin:/bin", "CNI_PATH": "/opt/cni/b
 class PluginHost(EngineHost):
     """A host whose daemon has the usual control socket, and installs plugins in directories of this host."""
 
-    places = ("/run/tulle", "/etc/cni", "/opt/cni")
+    places: tuple[str, ...] = ("/run/tulle", "/etc/cni", "/opt/cni")
     shadowed = ("/usr/lib/cni", "/usr/libexec/cni", "/usr/local/lib/cni", "/usr/local/libexec/cni")
     uses_cni = True
     """Whether its user has asked for the networks of CNI."""

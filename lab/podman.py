@@ -38,7 +38,7 @@ network_backend = "cni"
 class PodmanHost(PluginHost):
     """A host with Debian's Podman, which uses CNI."""
 
-    places = (
+    places: tuple[str, ...] = (
         *PluginHost.places,
         "/etc/containers",
         "/var/lib/containers",

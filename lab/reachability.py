@@ -19,6 +19,7 @@ import struct
 import time
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import ExitStack, suppress
+from functools import partial
 from ipaddress import IPv4Address, IPv6Address, ip_address
 from pathlib import Path
 from typing import NamedTuple
@@ -172,7 +173,7 @@ class Observer(ExitStack):
         resource.setrlimit(resource.RLIMIT_NOFILE, (limit, limit))
         self._batch = min(_BATCH, limit // 2)
         for place in places:
-            place.inside(lambda place=place: self._tap(place))
+            place.inside(partial(self._tap, place))
 
     def _tap(self, place: Namespace) -> None:
         for family in _FAMILIES.values():
@@ -204,7 +205,7 @@ class Observer(ExitStack):
         for start in range(0, len(probes), self._batch):
             with ExitStack() as sockets:
                 batch = probes[start : start + self._batch]
-                self._wait(client.inside(lambda batch=batch: self._send(client, batch, sockets)), seconds)
+                self._wait(client.inside(partial(self._send, client, batch, sockets)), seconds)
             self._drop_connections()
         # All namespaces of a machine share one neighbour table, which these entries would fill.
         client.run("ip", "-batch", "-", text="neigh flush nud incomplete\nneigh flush nud failed\n")

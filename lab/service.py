@@ -16,7 +16,8 @@ _UNIT = Path(__file__).resolve().parents[1] / "src" / "tulle" / "systemd" / "tul
 
 def settings(arguments: Sequence[object], mode: Mode, token: str | None) -> dict[str, str]:
     """The settings, as ``init`` and ``join`` write them. Trailing addresses are peers."""
-    options, peers = list(arguments), []
+    options = list(arguments)
+    peers: list[str] = []
     while options and isinstance(options[-1], IPv4Address | IPv6Address):
         peers.insert(0, str(options.pop()))
     variables = {

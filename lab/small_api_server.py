@@ -70,7 +70,7 @@ class ApiServer(ThreadingHTTPServer):
         """Create an object with the label ``name``, or replace some of its fields."""
         _, namespace, name = key
         with self.changed:
-            metadata = {"name": name, "namespace": namespace, "uid": "-".join(key)}
+            metadata: dict[str, Any] = {"name": name, "namespace": namespace, "uid": "-".join(key)}
             metadata["labels"] = {"name": name, **(labels or {})}
             metadata["resourceVersion"] = str(len(self.history) + 1)
             changed = dict(self.history).get(key, {}) | fields | {"metadata": metadata}

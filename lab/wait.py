@@ -6,6 +6,10 @@ import subprocess
 import time
 from collections.abc import Callable
 from pathlib import Path
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from lab.forking import ForkedProcess
 
 _MIN_INTERVAL = 0.05
 SLOWNESS = float(os.environ.get("LAB_SLOWNESS", "3"))
@@ -42,7 +46,7 @@ def wait_until[T](predicate: Callable[[], T], timeout: float = 20, what: str = "
         time.sleep(interval or max(_MIN_INTERVAL, min(waited / 10, Polling.max_interval)))
 
 
-def freeze(process: subprocess.Popen[str]) -> None:
+def freeze(process: subprocess.Popen[str] | ForkedProcess) -> None:
     """Stop a process. Its threads stop one after the other, and until the last has, one may still answer."""
     process.send_signal(signal.SIGSTOP)
     threads = Path(f"/proc/{process.pid}/task")

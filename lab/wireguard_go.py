@@ -15,6 +15,8 @@ from pathlib import Path
 from tulle.cli import daemon_process
 from tulle.cli.main import main as command
 from tulle.daemon.main import main as daemon
+from tulle.host.netlink import interfaces
+from tulle.host.netlink.requests import Rtnl
 from tulle.host.wireguard import device
 from tulle.host.wireguard import vpn as client_tunnels
 from tulle.host.wireguard.netlink import Device, Peer
@@ -82,22 +84,23 @@ def _ask(name: str, *lines: str) -> list[str]:
     return answer
 
 
-def _with_device(link: device.WireguardLink, rtnl: device.Rtnl) -> None:
-    if device.interfaces.index_of(link.name) is None:
-        command = ["unshare", "--mount", "sh", "-c", _CREATE, str(_directory()), link.name]
+def _with_device(self: device.WireguardLink, rtnl: Rtnl) -> None:
+    if interfaces.index_of(self.name) is None:
+        command = ["unshare", "--mount", "sh", "-c", _CREATE, str(_directory()), self.name]
         subprocess.run(command, check=True, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
-    _restore(link, rtnl)
+    _restore(self, rtnl)
 
 
 def patch_tulle() -> None:
-    device.WireguardLink.restore = _with_device
-    device.WireguardSocket = client_tunnels.WireguardSocket = UserSpaceSocket
+    device.WireguardLink.restore = _with_device  # type: ignore[method-assign]
+    for module in (device, client_tunnels):
+        vars(module)["WireguardSocket"] = UserSpaceSocket
     device._KIND = "tun"
 
 
 if __name__ == "__main__":
     if sys.argv[1] == "daemon":  # which replaces its process by the daemon
-        daemon_process.arguments = lambda control: [sys.executable, "-P", __file__, control]
-        sys.exit(command())
+        daemon_process.arguments = lambda socket: [sys.executable, "-P", __file__, socket]
+        command()
     patch_tulle()
     sys.exit(daemon())

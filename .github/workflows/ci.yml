@@ -47,10 +47,6 @@ jobs:
         with:
           fetch-depth: 0 # tests run released versions from the history
           persist-credentials: false
-      - uses: mamba-org/setup-micromamba@v2
-        with:
-          micromamba-binary-path: ${{ runner.temp }}/bin/micromamba
-          init-shell: none
       - name: Prepare the disposable runner's kernel
         run: |
           # The kernel does not load this module on demand.
@@ -66,10 +62,10 @@ jobs:
           STEP: ${{ matrix.step }}
         run: |
           docker run --privileged --init --cgroupns=host --tmpfs /dev/shm:exec --volume /tmp \
-            --volume /lib/modules:/lib/modules:ro --volume "$RUNNER_TEMP/bin/micromamba:/usr/local/bin/micromamba:ro" \
+            --volume /lib/modules:/lib/modules:ro \
             --volume "$PWD:/tulle" --workdir /tulle debian:12 sh -ec "
               apt-get update
-              apt-get install --yes --no-install-recommends bzip2 ca-certificates git make
+              apt-get install --yes --no-install-recommends ca-certificates git make
               git config --system safe.directory '*'
               exec .ci/run $STEP"
       - uses: actions/upload-artifact@v4

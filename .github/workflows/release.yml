@@ -34,11 +34,7 @@ jobs:
         run: |
           : "${REGISTRY:?set the variable REGISTRY}" "${REGISTRY_USER:?set the variable REGISTRY_USER}"
           : "${HAS_REGISTRY_PASSWORD:?set the secret REGISTRY_PASSWORD}" "${HAS_SIGNING_KEY:?set the secret SIGNING_KEY}"
-      - run: apt-get update && apt-get install --yes --no-install-recommends bzip2 ca-certificates git make
-      - uses: mamba-org/setup-micromamba@v2
-        with:
-          micromamba-binary-path: /usr/local/bin/micromamba
-          init-shell: none
+      - run: apt-get update && apt-get install --yes --no-install-recommends ca-certificates git make
       - uses: actions/checkout@v4
         with:
           persist-credentials: false
@@ -71,11 +67,7 @@ jobs:
     permissions:
       contents: read
     steps:
-      - run: apt-get update && apt-get install --yes --no-install-recommends bzip2 ca-certificates git make
-      - uses: mamba-org/setup-micromamba@v2
-        with:
-          micromamba-binary-path: /usr/local/bin/micromamba
-          init-shell: none
+      - run: apt-get update && apt-get install --yes --no-install-recommends ca-certificates git make
       - uses: actions/checkout@v4
         with:
           persist-credentials: false

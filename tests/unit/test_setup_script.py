@@ -12,7 +12,7 @@ ROOT = Path(__file__).parents[2]
 def test_it_does_not_replace_dockers_own_packages(tmp_path: Path) -> None:
     """Debian's docker.io conflicts with docker-ce, and apt would resolve that by removing docker-ce."""
     (tmp_path / "scripts").mkdir()
-    for name in ("scripts/setup", "scripts/packages", ".python-version"):
+    for name in ("scripts/setup", "scripts/packages", "scripts/return-files", ".python-version"):
         shutil.copy(ROOT / name, tmp_path / name)
     stubs = {
         "id": "echo 0",

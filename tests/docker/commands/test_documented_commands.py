@@ -7,7 +7,6 @@ import socket
 from collections.abc import Iterator, Sequence
 from functools import partial
 from pathlib import Path
-from string import Template
 
 import pytest
 
@@ -16,7 +15,6 @@ from lab.engine_image import DNSMASQ, image_archive
 from lab.engines import Engine, EngineHost, engines
 from lab.host import tulle_program
 from testlib.health import CHECK
-from tulle import __version__
 
 ROOT = Path(__file__).parents[3]
 OWN = (
@@ -32,12 +30,11 @@ OWN = (
 )
 """Folders that the commands write to; each host gets empty ones."""
 STAND_INS = {
-    "apt install": "ls",
     "scp": "true",
     "mkdir": "true",
     "cd": "true",
 }
-"""What begins with these needs a whole system, SSH or a home. `ls` fails if the package is not there."""
+"""What begins with these needs a whole system, SSH or a home."""
 IMAGES = {"nginx": 80, "alpine": 80, "postgres:17": 5432, "adminer": 8080}
 """With the port on which the stand-in listens."""
 REFUSED = "tulle trace web db:22"
@@ -64,14 +61,6 @@ def write_project(page: str, folder: Path) -> None:
     for text in found:
         project = text if "services:" in text else OWN_SERVICES + text
         folder.joinpath("docker-compose.yaml").write_text(project.removeprefix(f"name: {folder.name}\n"))
-
-
-def make_deb(checkout: Path) -> None:
-    """Create an empty file where `make deb` writes the package."""
-    (path,) = re.findall(r"^file=(.*)", (ROOT / "scripts/build-deb").read_text(), re.MULTILINE)
-    package = checkout / Template(path).substitute(version=__version__, architecture="amd64")
-    package.parent.mkdir()
-    package.touch()
 
 
 def normalized(trace: str) -> list[list[str]]:
@@ -149,9 +138,7 @@ def test_every_command_works_as_typed(
         if command.startswith("tulle host add"):
             add(hosts)
         elif command.startswith("make "):
-            assert command.split()[1] in targets
-            if command.split()[1] == "deb":
-                make_deb(hosts[number].directory / "shop")
+            assert command.split()[1] in targets  # tests/systems/fresh runs them
         else:
             if "--network tulle" in command:
                 made[number].wait_network()

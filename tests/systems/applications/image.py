@@ -5,9 +5,9 @@ import json
 from pathlib import Path
 
 from lab import run
+from lab.conda import conda_prefix
 from lab.debian import REPOSITORY
 from lab.engines import Engine
-from systems.stack.images import conda_prefix
 
 PACKAGES = (
     "adminer",

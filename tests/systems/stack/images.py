@@ -9,7 +9,7 @@ from os.path import normpath
 from pathlib import Path
 
 from lab import run
-from lab.debian import REPOSITORY
+from lab.conda import conda_prefix
 from lab.engine_image import image_archive
 
 IMPORT_OPTIONS = "--change", 'ENTRYPOINT ["/entrypoint"]'
@@ -39,10 +39,6 @@ else
   printf 'Status: 500 Error\r\n\r\n%s\n' "$rows"
 fi
 """
-
-
-def conda_prefix(package: str, version: str) -> Path:
-    return Path(run([REPOSITORY / "scripts/conda-program", package, version], timeout=900).stdout.strip())
 
 
 def with_libraries(*programs: Path) -> set[Path]:
