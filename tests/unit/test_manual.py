@@ -175,7 +175,7 @@ def test_the_promises_are_the_invariants_of_the_simulator() -> None:
 
 
 def test_source_files_in_the_developer_pages_exist() -> None:
-    directories = ("src", "tests", "bench")
+    directories = ("src", "tests", "lab", "bench")
     files = [str(path) for directory in directories for path in (ROOT / directory).rglob("*.[pchs]*")]
     pages = "\n".join(page.read_text() for page in (ROOT / "docs" / "dev").glob("*.md"))
     mentioned = set(re.findall(r"`([a-z_/]+\.(?:py|c|h|sh))`", pages))

@@ -6,10 +6,14 @@ from pathlib import Path
 import pytest
 
 from lab import run
+from lab.reaper import Reaper
 
 
 @pytest.fixture
 def root(tmp_path: Path) -> Iterator[Path]:
-    """It is deleted after the test, because it grows to gigabytes."""
+    """It is in memory, because installing and deleting so many files takes minutes on a slow disk."""
+    reaper = Reaper()
+    reaper.remember("mount", str(tmp_path))
+    run(["mount", "--types", "tmpfs", "tmpfs", tmp_path])
     yield tmp_path / "root"
-    run(["rm", "-rf", "--one-file-system", tmp_path / "root"], timeout=600)
+    reaper.finish()
