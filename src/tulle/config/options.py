@@ -51,8 +51,8 @@ Raw = Mapping[str, RawValue | None]
 class LaunchOptions(ProxyOptions):
     """The parsed flags. ``tulle daemon run --help`` has the meaning of each, from ``tulle.cli.flags``.
 
-    For the options in ``INHERITED``, the defaults here are 0.15's defaults. The daemon replaces them with its
-    cluster's (``features/membership/inherited_options.py``).
+    For the options in ``INHERITED``, the defaults here are a new cluster's. The daemon replaces them with its
+    own cluster's (``features/membership/inherited_options.py``).
     """
 
     peers: tuple[str, ...] = ()
@@ -67,14 +67,14 @@ class LaunchOptions(ProxyOptions):
     conn_limit: int = 200  # 0: no limit
     no_discovery: bool = False
     trusted_subnets: tuple[IPv4Network | IPv6Network, ...] = ()
-    weave_net_peers: str = ALLOW
+    weave_net_peers: str = REFUSE
     no_fastdp: bool = False
     no_bypass: bool = False
     no_host_access: bool = False
     enforce_allowlists: bool = False  # unused, but stored settings have it, and must stay valid
     no_pm_qos: bool = False
     mtu: int = DEFAULT_MTU
-    container_ipv6: str = ALWAYS
+    container_ipv6: str = ON_REQUEST
     bridge: str = "tulle"
     interface: str = "tulle0"
     ipalloc_init: Bootstrap = DEFAULT_BOOTSTRAP
@@ -380,7 +380,10 @@ def _check_kubernetes(options: LaunchOptions) -> None:
         "resume": (options.resume, "the peers of a Kubernetes node are the other nodes"),
         "no_dns": (options.no_dns, "pods do not use tulle's DNS, but its address is their default gateway"),
         "ipalloc_range": (options.ipalloc_range is None, "pods need addresses"),
-        "container_ipv6": (not options.ipv6_by_default, "--ip-families decides whether pods have IPv6"),
+        "container_ipv6": (
+            "container_ipv6" in options.given and not options.ipv6_by_default,
+            "--ip-families decides whether pods have IPv6",
+        ),
         "cni": (options.cni is False, "Kubernetes connects pods with CNI"),
         "socket": (options.socket != DEFAULT_SOCKET, f"the CNI plugin uses {DEFAULT_SOCKET}"),
         "docker_api": (bool(options.docker_api), "a Kubernetes node connects only pods"),

@@ -87,7 +87,7 @@ def check_set(machine: Debian) -> None:
     assert service_state(machine) == ["enabled", "active"]
     assert machine.sh("tulle set --no-dns --socket /run/other.sock", check=False).returncode == 1
     options = json.loads(machine.sh("tulle set --no-cni --json").stdout)["options"]
-    assert options == {"--nickname": "renamed", "--cni": "0", "--container-ipv6": "on-request"}
+    assert options == {"--nickname": "renamed", "--cni": "0"}
     assert machine.sh("ls /etc/cni/net.d").stdout == ""
 
 

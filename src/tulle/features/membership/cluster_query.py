@@ -11,6 +11,7 @@ from typing import NamedTuple
 
 import msgspec
 
+from tulle.config.options import ALLOW, ALWAYS
 from tulle.errors import UserError
 from tulle.membership.channel import MembersChannel, ThisHost
 from tulle.membership.handshake.session import HostKeySession
@@ -24,10 +25,12 @@ from tulle.mesh.wire_protocol.weave.session import WeaveSession
 
 _CONNECT_TIMEOUT, _PEER_TIMEOUT = 2.0, 5.0
 """Seconds for the TCP handshake, and for each further step."""
+OMITTED = {"container_ipv6": ALWAYS, "weave_net_peers": ALLOW}
+"""The values that releases up to 0.16 leave out when they announce or store their options."""
 
 
 class Answer(NamedTuple):
-    """``options`` has those that differ from ``LaunchOptions``, by field. It is None for Weave Net."""
+    """``options`` is by field, and may lack the defaults of ``LaunchOptions``. It is None for Weave Net."""
 
     options: dict[str, str] | None
     features: Mapping[str, str]
@@ -61,6 +64,6 @@ def ask(peer: str, port: int, password: bytes | None, invitation: Invitation | N
 def options_in(text: str) -> dict[str, str] | None:
     """The options in a handshake; None for Weave Net, which sends none. Raises UserError."""
     try:
-        return msgspec.json.decode(text, type=dict[str, str]) if text else None
+        return OMITTED | msgspec.json.decode(text, type=dict[str, str]) if text else None
     except msgspec.MsgspecError as error:
         raise UserError(f"the options of the cluster cannot be read: {error}") from None

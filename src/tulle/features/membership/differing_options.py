@@ -2,10 +2,10 @@
 
 from collections import defaultdict
 
-import msgspec
-
 from tulle.config.options import LaunchOptions, as_texts, is_same
 from tulle.config.shared_options import LEARNED
+from tulle.errors import UserError
+from tulle.features.membership.cluster_query import options_in
 from tulle.mesh.mesh import Mesh
 from tulle.names.short_names import some_of
 from tulle.problems import Code, Problem
@@ -18,8 +18,10 @@ def differing_options(mesh: Mesh, options: LaunchOptions) -> list[Problem]:
     ours, hosts = as_texts(options, LEARNED), defaultdict[str, set[str]](set)
     for link in mesh.links():
         try:
-            theirs = msgspec.json.decode(link.cluster_options, type=dict[str, str])
-        except msgspec.MsgspecError:  # Weave Net sends none
+            theirs = options_in(link.cluster_options)
+        except UserError:  # there is nothing to compare
+            continue
+        if theirs is None:  # Weave Net sends none
             continue
         for field in _COMPARED:
             if not is_same(field, ours.get(field), theirs.get(field)):

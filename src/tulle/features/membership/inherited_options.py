@@ -7,8 +7,8 @@ If it has peers, but none tells it the limits of published ports, its record is 
 opens no published ports until a neighbour tells it (``late_inheritance``), or the user gives it
 ``--published-addresses``.
 
-A host without the record was upgraded from 0.15, or is a Kubernetes node that replaces Weave Net. It keeps
-the values of ``LaunchOptions``, which a peer also means if it announces none.
+A host without the record was upgraded from 0.15, or is a Kubernetes node that replaces Weave Net. It has the
+values in ``OMITTED``.
 """
 
 import asyncio
@@ -21,11 +21,11 @@ from enum import StrEnum
 
 import msgspec
 
-from tulle.config.options import ALLOW, ON_REQUEST, PARSERS, REFUSE, LaunchOptions, as_texts
+from tulle.config.options import ALLOW, ALWAYS, ON_REQUEST, PARSERS, REFUSE, LaunchOptions, as_texts
 from tulle.config.shared_options import INHERITED, LEARNED, PORT_LIMITS
 from tulle.core.record_kinds import RecordKind
 from tulle.errors import BadMessage, UserError
-from tulle.features.membership.cluster_query import ask
+from tulle.features.membership.cluster_query import OMITTED, ask
 from tulle.host.state.store import Record
 from tulle.node.records import saved_values
 from tulle.runtimes.docker.client import DEFAULT_SOCKET, DockerClient
@@ -38,7 +38,7 @@ REFUSES_WEAVE_NET = Record(_KIND, _KEY, msgspec.json.encode({"weave_net_peers": 
 """For a new Kubernetes node, and a new cluster on an upgraded host. Their containers keep their IPv6."""
 _PROVISIONAL = "provisional"
 KNOWS_LIMITS = "knows_port_limits"
-"""In the handshake's options: "true" or "false". A host with 0.15 sends neither this key nor its limits."""
+"""In the handshake's options: "true" or "false"."""
 _ASKING_TIME = 8.0
 """Seconds after which no further peer is asked, because the start waits for the answer."""
 _DOCKER_TIMEOUT = 3.0
@@ -78,9 +78,10 @@ INHERITED_RECORD = RecordKind(
 
 
 def to_pass_on(options: LaunchOptions) -> dict[str, str]:
-    """What a new host takes from this host, as text by field, without the defaults of ``LaunchOptions``."""
+    """What a new host takes from this host, as text by field. Limits are left out if they are the default."""
     # A Kubernetes node publishes no ports, but that is no limit that a user has set.
-    return as_texts(options, NEW_CLUSTER if options.kubernetes else INHERITED)
+    limits = {} if options.kubernetes else as_texts(options, PORT_LIMITS)
+    return {field: getattr(options, field) for field in NEW_CLUSTER} | limits
 
 
 def for_handshake(options: LaunchOptions) -> str:
@@ -95,10 +96,10 @@ def has_inherited(records: Sequence[Record]) -> bool:
 
 def with_inherited(options: LaunchOptions, records: Sequence[Record]) -> LaunchOptions:
     """The options with the stored values for those that the user has not given."""
-    stored = _decoded(next(saved_values(records, _KIND, _KEY), b"{}"))
-    # The substitute for a damaged record must not take IPv6 from pods.
-    fixed = options.given | {"container_ipv6"} if options.kubernetes else options.given
-    missing = {field: value for field, value in stored.items() if field not in fixed}
+    stored = _parsed(OMITTED | _texts(records))
+    if options.kubernetes:  # the substitute for a damaged record must not take IPv6 from pods
+        stored["container_ipv6"] = ALWAYS
+    missing = {field: value for field, value in stored.items() if field not in options.given}
     awaits = what_is_missing(records) is not None and "published_addresses" not in options.given
     return replace(options, awaits_port_limits=awaits, **missing)  # type: ignore[arg-type]
 
@@ -148,7 +149,7 @@ def _ask_peers(peers: Sequence[str], options: LaunchOptions, password: bytes | N
     """The values of the first tulle host that responds."""
     deadline = time.monotonic() + _ASKING_TIME
     # An upgraded host has lost its state, as when a managed plugin is replaced by a new version.
-    fallback = {} if options.is_upgraded else dict(NEW_CLUSTER)
+    fallback = dict(OMITTED if options.is_upgraded else NEW_CLUSTER)
     missing = Missing.LIMITS_IF_ANY if peers and not options.is_upgraded else None
     for peer in peers:
         try:

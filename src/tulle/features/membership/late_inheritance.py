@@ -91,7 +91,7 @@ class LateInheritance:
             is_new_cluster &= announced.get(KNOWS_LIMITS) == "false"
             to_ask[link.peer] = announced
         self.problem = problem
-        # These have version 0.15, or may have learned since their start that there are no limits.
+        # These may have learned since their start that there are no limits.
         responses = await self._core.rpc.call_each(list(to_ask)[:MAX_ASKED], PUBLISHED_ADDRESSES, None)
         for peer, response in responses.items():
             if isinstance(response, str):

@@ -7,10 +7,9 @@ from unittest.mock import AsyncMock, MagicMock
 import pytest
 
 from tulle.config.options import LaunchOptions, as_texts, parse_options
-from tulle.config.shared_options import INHERITED
 from tulle.errors import UserError
 from tulle.features.membership import inherited_options
-from tulle.features.membership.cluster_query import Answer, options_in
+from tulle.features.membership.cluster_query import OMITTED, Answer, options_in
 from tulle.features.membership.inherited_options import INHERITED_RECORD, inherit, to_pass_on, with_inherited
 from tulle.features.membership.joining import Move
 from tulle.features.membership.late_inheritance import LateInheritance
@@ -38,14 +37,15 @@ def _peers(monkeypatch: pytest.MonkeyPatch) -> None:
     def ask(peer: str, *_: object) -> Answer:
         if peer not in ANSWERS:
             raise ConnectionRefusedError
-        return Answer(ANSWERS[peer], {})
+        return Answer(options_in("" if peer == "weave" else json.dumps(ANSWERS[peer])), {})
 
     monkeypatch.setattr(inherited_options, "ask", ask)
 
 
 def values(record: Record, **flags: str) -> dict[str, str]:
     """Those that differ from the defaults of 0.15, at a later start with these flags."""
-    return as_texts(with_inherited(parse_options(flags), [record]), (*INHERITED, "mtu"))
+    options = with_inherited(parse_options(flags), [record])
+    return dict((as_texts(options, ["mtu"]) | to_pass_on(options)).items() - OMITTED.items())
 
 
 @pytest.mark.parametrize(
@@ -70,6 +70,12 @@ async def test_an_upgraded_host_that_has_lost_its_state_keeps_its_defaults() -> 
     assert values(await inherit(replace(options, peers=("new",)), None)) == NEW | LIMITS
 
 
+def test_a_host_without_a_record_keeps_the_old_defaults_and_announces_them() -> None:
+    assert (LaunchOptions().container_ipv6, LaunchOptions().weave_net_peers) == ("on-request", "refuse")
+    announced = json.loads(inherited_options.for_handshake(with_inherited(LaunchOptions(), [])))
+    assert announced == {"container_ipv6": "always", "weave_net_peers": "allow"} | KNOWS
+
+
 async def test_a_flag_takes_precedence() -> None:
     record = await inherit(LaunchOptions(peers=("new",)), None)
     flags = {"container_ipv6": "always", "weave_net_peers": "allow", "published_addresses": ""}
@@ -83,8 +89,8 @@ async def test_the_first_choice_of_a_mode_lasts_but_an_own_limit_can_be_unset() 
 
 
 def test_a_kubernetes_node_passes_on_no_limit_of_ports() -> None:
-    assert to_pass_on(LaunchOptions(published_ports=())) == {"published_ports": ""}
-    assert to_pass_on(LaunchOptions(published_ports=(), kubernetes=True)) == {}
+    assert to_pass_on(LaunchOptions(published_ports=())) == NEW | {"published_ports": ""}
+    assert to_pass_on(LaunchOptions(published_ports=(), kubernetes=True)) == NEW
 
 
 async def test_a_damaged_record_opens_nothing() -> None:
@@ -165,7 +171,7 @@ async def test_only_a_host_with_a_token_takes_looser_defaults_later() -> None:
     assert await connected_later("down", "old", "") == ("opens", NEW)
 
 
-async def test_a_host_with_the_previous_release_is_asked_for_its_addresses() -> None:
+async def test_a_host_that_announces_no_limits_is_asked_for_its_addresses() -> None:
     assert await connected_later("old", "old", "10.0.0.0/8") == (
         "restarts",
         {"published_addresses": "10.0.0.0/8"},
