@@ -2,8 +2,13 @@
 
 Their containers may still run, but no daemon announces their names, so these are outside the shared state.
 They resolve while the host's kernel replies to echoes, and until ``RESTART`` seconds after its last reply.
-They are forgotten ``SEARCH`` seconds later. The *table* has the gossiped records of hosts with a daemon; the
-*directory* is the index from which queries are answered.
+The *table* has the gossiped records of hosts with a daemon; the *directory* is the index from which queries
+are answered.
+
+After that, the names are *dormant*. Those of a permanent host remain the *last resort* until it returns or is
+removed: they resolve only if no other container has the name. After NXDOMAIN, a client would append its
+search domain, and could connect to whatever a wildcard record there resolves to. Other hosts' addresses may
+be reused, so their dormant names never resolve, and are forgotten after ``SEARCH`` seconds.
 """
 
 import math
@@ -28,7 +33,7 @@ class State(Enum):
     RESOLVING = auto()
     """Its names resolve. It becomes DORMANT unless its kernel keeps replying."""
     DORMANT = auto()
-    """Its names do not resolve. It is forgotten unless its kernel replies again."""
+    """Its names are at most the last resort, unless its kernel replies again."""
     REPLYING = auto()
     """Its kernel replies, but its daemon may soon connect with newer names. RESOLVING after ``revive``."""
     RETURNED = auto()
@@ -46,6 +51,7 @@ class AbsentHost(msgspec.Struct):
     ipv6: frozenset[int] = frozenset()
     state: State = State.RESTORED
     until: float = -math.inf
+    last_resort: tuple[Entry, ...] = ()  # its entries in the directory's ``last_resort``
 
 
 class AbsentHosts:
@@ -57,6 +63,18 @@ class AbsentHosts:
         # For the hosts whose names resolved when the previous daemon stopped cleanly: the time of that stop.
         self._stopped = {peer: host.stopped for peer, host in saved.items() if host.stopped is not None}
         self._directory.set_failed(frozenset(peer for peer, host in saved.items() if host.failed))
+        self._permanent: Container[PeerName] = frozenset()
+        self._is_learning = False
+
+    def set_permanent(self, hosts: Container[PeerName]) -> None:
+        """Set the hosts whose addresses stay reserved while they are unreachable."""
+        self._permanent = hosts
+        self._update_last_resort(self._hosts)
+
+    def set_learning(self, is_learning: bool) -> None:
+        """A new daemon's dormant names may be outdated, so queries wait for other hosts instead."""
+        self._is_learning = is_learning
+        self._update_last_resort(self._hosts)
 
     def is_restored(self, peer: PeerName) -> bool:
         return peer in self._hosts and self._hosts[peer].state is State.RESTORED
@@ -89,6 +107,7 @@ class AbsentHosts:
                 self._directory.add(entry)
                 host.until = now.mono + RESTART
         host.state, host.ipv6 = State.RESOLVING, self._with_ipv6(host.entries)
+        self._update_last_resort([peer])
         if not host.entries:
             del self._hosts[peer]
 
@@ -114,16 +133,22 @@ class AbsentHosts:
             host.entries = {}  # RETURNED would make them resolve
         if host.state is not State.RETURNED:
             host.state, host.until = State.RETURNED, now.mono + RESTART
+            self._update_last_resort([key.origin])
 
     def forget(self, peer: PeerName) -> None:
         if peer in self._hosts:
-            self._stop_resolving(self._hosts.pop(peer))
+            host = self._hosts.pop(peer)
+            self._set_last_resort(host, ())
+            self._stop_resolving(host)
 
     def clear(self) -> None:
         for peer in list(self._hosts):
             self.forget(peer)
 
-    def tick(self, now: Instant) -> None:
+    def tick(self, topology: Container[PeerName], now: Instant) -> None:
+        for peer, host in self._hosts.items():
+            if host.last_resort and peer in topology:  # its daemon is back, and may have no names to announce
+                host.until = min(host.until, now.mono + RESTART)
         for peer, host in [item for item in self._hosts.items() if item[1].until <= now.mono]:
             # After a clean stop of at most ``SILENCE`` seconds, names that resolved before resolve again.
             if host.state is State.RESTORED and abs(now.wall - self._stopped.pop(peer, math.inf)) <= SILENCE:
@@ -131,6 +156,9 @@ class AbsentHosts:
             elif host.state in (State.RESTORED, State.RESOLVING):
                 self._stop_resolving(host)
                 host.state, host.until = State.DORMANT, now.mono + SEARCH
+                self._update_last_resort([peer])
+            elif host.last_resort and peer not in topology:
+                host.until = now.mono + SEARCH
             else:
                 self.forget(peer)
 
@@ -162,4 +190,19 @@ class AbsentHosts:
         for key in host.entries:
             self._directory.discard(key)
         if host.ipv6:  # cached answers may have these AAAA records
-            self._directory.generation += 1
+            self._directory.ipv6_changed()
+
+    def _update_last_resort(self, peers: Iterable[PeerName]) -> None:
+        for peer in peers:
+            host = self._hosts[peer]
+            is_dormant = host.state in (State.DORMANT, State.REPLYING)
+            is_wanted = is_dormant and peer in self._permanent and not self._is_learning
+            if is_wanted != bool(host.last_resort):
+                self._set_last_resort(host, tuple(host.entries.values()) if is_wanted else ())
+
+    def _set_last_resort(self, host: AbsentHost, entries: tuple[Entry, ...]) -> None:
+        for entry in host.last_resort:
+            self._directory.set_last_resort(entry, False)
+        host.last_resort = entries
+        for entry in entries:
+            self._directory.set_last_resort(entry, True)

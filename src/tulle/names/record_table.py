@@ -21,7 +21,7 @@ class RecordTable:
 
     def __init__(self, peer: PeerName, domain: str) -> None:
         self.peer = peer
-        self.directory = Directory(domain)
+        self.directory = Directory(domain, last_resort=Directory(domain))
         self.entries: dict[Key, Entry] = {}
         self.digest = NamesDigest()
         self.not_ready: dict[Key, None] = {}

@@ -26,18 +26,22 @@ def isolation_problem(component: Sequence[Machine]) -> str:
 def within_component(
     machine: Machine, component: Sequence[Machine], answer: Iterable[IPv4Address]
 ) -> set[IPv4Address]:
-    """A DNS answer without the addresses of hosts outside the component that this machine still reaches.
+    """A DNS answer without the legitimate addresses of hosts outside the component.
 
-    That is legitimate: a direct path between NAT sites outlasts the relay that connected their daemons,
-    and the names behind it still resolve.
+    Those hosts are the last resort for a name without live containers. And a direct path between NAT sites
+    outlasts the relay that connected their daemons, so the names behind it still resolve.
     """
     assert machine.daemon is not None
+    directory, inside = machine.daemon.names.directory, {other.name for other in component}
+    answer = set(answer)
+    origins = {key.origin for address in answer for key in directory.resolving_to(int(address))}
+    if origins and origins.isdisjoint(inside) and not any(directory.at(int(address)) for address in answer):
+        return set()
     if machine.daemon.reach is not None:  # without frames, there are no direct paths
-        return set(answer)
-    beyond = machine.daemon.node.reachable - {other.name for other in component}
-    records_at = machine.daemon.names.directory.at
+        return answer
+    beyond = machine.daemon.node.reachable - inside
     return {
-        address for address in answer if any(key.origin not in beyond for key in records_at(int(address)))
+        address for address in answer if any(key.origin not in beyond for key in directory.at(int(address)))
     }
 
 

@@ -66,7 +66,12 @@ class Passthrough:
     def _of_names(self) -> set[bytes]:
         """The suffixes for all registered names, and for stored names expected back after a restart."""
         expected = self._names.learning.expected if self._names.learning else ()
-        names = *self._names.directory.names(), *expected
+        directory = self._names.directory
+        names = (
+            *directory.names(),
+            *(directory.last_resort.names() if directory.last_resort else ()),
+            *expected,
+        )
         return self._common.union(*(suffixes.of_name(name, self._domain, self._common) for name in names))
 
     def _clean_up(self) -> float | None:

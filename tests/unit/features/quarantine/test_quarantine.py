@@ -169,7 +169,7 @@ async def test_an_old_holder_causes_no_quarantine_once_all_hosts_have_confirmed(
         case "still running":
             host.core.containers.endpoints.with_address.return_value = [host.endpoint]
         case "still named":
-            host.node.names.directory.at.return_value = [Mock(origin=ME, hostname="app")]
+            host.node.names.directory.resolving_to.return_value = [Mock(origin=ME, hostname="app")]
         case "ran meanwhile":
             host.core.rpc.call.side_effect = lambda *_: host.reuse_address()
     await host.feature._confirm_in_advance()
@@ -206,7 +206,7 @@ async def test_a_host_confirms_only_once_it_is_up_to_date(
     monkeypatch.setattr("tulle.core.node.rpc.GOSSIP_WAIT", 0.0)
     node, rpc = Mock(), Mock()
     name = Mock(origin=LIVE, hostname="app" if outdated == "DNS name app" else "guest")
-    node.names.directory.at.return_value = [name]
+    node.names.directory.resolving_to.return_value = [name]
     policy = AsyncMock(return_value=outdated != "network policy")
     ports = AsyncMock(return_value=outdated != "published ports")
     confirmation.Confirmation(node, rpc, policy, ports)
