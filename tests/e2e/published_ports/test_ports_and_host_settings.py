@@ -56,6 +56,32 @@ def test_explicit_rules_of_ufw_and_fail2ban_win(lab: Lab, programs: Path) -> Non
         assert attempt(client, host.address, 443, udp=True, wait=1) != ANSWERED
 
 
+def test_input_rules_of_ufw_restrict_a_published_port(lab: Lab, programs: Path) -> None:
+    host = lab.host(kind=EngineHost)
+    firewalls.start_ufw(host, programs)
+    host.launch()
+    client, office, web = outside_client(lab), lab.host(), backend(host, "web")
+
+    def served() -> list[bool]:
+        return [attempt(each, host.address, 443) == ANSWERED for each in (client, office, host)]
+
+    with Echo(web, 443):
+        firewalls.ufw(host, "limit", "443/tcp")
+        publish([host], "443", "web")
+        wait_until(lambda: served() == [True, True, True])
+        firewalls.ufw(host, "deny", "443/tcp")
+        wait_until(lambda: served() == [False, False, True])
+        assert "restricted by the firewall: ip filter INPUT admits no client" in host.tulle("port", "ls")
+        assert "admits no client" in host.try_tulle("trace", CLIENT, "web:443").stdout
+        assert "port-unavailable" not in host.view("status")
+
+        firewalls.ufw(host, "delete", "deny", "443/tcp")
+        firewalls.ufw(host, "allow", "from", str(office.address), "to", "any", "port", "443")
+        wait_until(lambda: served() == [False, True, True])
+        assert f"admits only {office.address}" in host.tulle("port", "ls")
+        host.tulle("trace", office.address, "web:443")
+
+
 def test_an_allowlist_of_ufw_holds_for_the_mesh_port(lab: Lab, programs: Path) -> None:
     host, peer, client = lab.host(kind=EngineHost), lab.host(), outside_client(lab)
     firewalls.start_ufw(host, programs)

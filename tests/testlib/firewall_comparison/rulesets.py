@@ -31,6 +31,15 @@ class Ruleset(NamedTuple):
     container: list[Rule]
     closes_private: bool
 
+    def restricts_published(self, protocol: str) -> bool:
+        """Whether an input rule refuses the published port to everybody, or allows it for one client."""
+        for_port = (rule for rule in self.input if (rule.protocol, rule.port) == (protocol, PUBLISHED_PORT))
+        return any((rule.client is None) != (rule.verdict == "accept") for rule in for_port)
+
+    def bans(self, address: str) -> bool:
+        banned = (rule.client for rule in self.input if rule.verdict != "accept")
+        return any(address in CLIENTS[client].values() for client in banned if client is not None)
+
 
 def generate(seed: int) -> Ruleset:
     rng = random.Random(seed)
@@ -45,4 +54,9 @@ def generate(seed: int) -> Ruleset:
         return found
 
     explicit = rules(6, *SERVICE_PORTS, MESH_PORT, MESH_PORT), rules(3, PUBLISHED_PORT), rules(3, DOCKER_PORT)
-    return Ruleset(seed, LAYOUTS[seed % len(LAYOUTS)], *explicit, rng.random() < 0.3)
+    closes_private = rng.random() < 0.3
+    # One rule for each client and protocol, because ufw would replace the earlier one.
+    for_published = {(rule.client, rule.protocol): rule for rule in rules(4, PUBLISHED_PORT) if rule.port}
+    for rule in for_published.values():
+        explicit[0].insert(rng.randint(0, len(explicit[0])), rule)
+    return Ruleset(seed, LAYOUTS[seed % len(LAYOUTS)], *explicit, closes_private)

@@ -2,7 +2,8 @@
 
 ``tulle`` is the second host of a cluster. ``plain`` has no tulle, and a container on Docker's bridge: all
 ordinary ports must respond as they do there. ``permissive`` has only the explicit rules: tulle's own port and
-its published port must respond as they do there. ``booted`` loads what ``tulle`` has saved, without a daemon.
+its published port must respond as they do there. If an input rule restricts the published port, a client must
+also reach a process with that port on ``plain``. ``booted`` loads what ``tulle`` has saved, without a daemon.
 """
 
 import os
@@ -73,7 +74,8 @@ class Site:
             host.tulle("port", "add", f"{PUBLISHED_PORT}/{protocol}", "web")
         self._remote = first.attach(first.container("remote")).ip
         stack.enter_context(Echo(host, *SERVICE_PORTS))
-        for place in (self._plain.host, self._permissive.host, self._booted):
+        stack.enter_context(Echo(self._plain.host, *_HOST_PORTS, PUBLISHED_PORT))
+        for place in (self._permissive.host, self._booted):
             stack.enter_context(Echo(place, *_HOST_PORTS))
         for backend in self._backends:
             stack.enter_context(Echo(backend, PUBLISHED_PORT))
@@ -86,7 +88,7 @@ class Site:
         wait_until(all_respond, 20, "all ports respond without a firewall")
 
     def compare(self, ruleset: Ruleset, reloads: bool) -> Iterator[str]:
-        tool, host = self._tool, self._tulle.host
+        tool, host, self._ruleset = self._tool, self._tulle.host, ruleset
         for server in self._servers:
             tool.load(server, ruleset)
             tool.load_docker_user(server, ruleset)
@@ -128,6 +130,11 @@ class Site:
         def is_same() -> bool:
             expected = self._scan(self._plain.host, *ordinary) | self._scan(self._permissive.host, *opened)
             actual = self._scan(host, *ordinary, *opened)
+            if restricted := self._restricted(opened):
+                # Bans close no published port, but some apply within an allowlist. Skip those clients.
+                banned = {probe for probe in restricted if self._ruleset.bans(probe.source)}
+                refused = restricted - self._scan(self._plain.host, PUBLISHED_PORT)
+                expected, actual = expected - refused - banned, actual - banned
             assert actual == expected, (
                 f"open: {_shown(actual - expected)}; closed: {_shown(expected - actual)}"
             )
@@ -137,6 +144,10 @@ class Site:
             wait_until(is_same, _TIMEOUT, moment, 0.3)
         except AssertionError as difference:
             yield str(difference)
+
+    def _restricted(self, opened: tuple[int, ...]) -> set[Probe]:
+        probes = _probes(PUBLISHED_PORT) if PUBLISHED_PORT in opened else ()
+        return {probe for probe in probes if self._ruleset.restricts_published(probe.protocol)}
 
     def _scan(self, host: Host, *ports: int) -> set[Probe]:
         return scan(self._client, host, self._backends, _probes(*ports)) if ports else set()

@@ -2,7 +2,8 @@
 with the plans of ``planner``.
 
 It runs after changes of names and settings, and every few seconds, because a local process may have taken a
-port meanwhile. The kernel picks the backend of each connection: see ``resources/balancing.py``.
+port meanwhile, or a firewall rule may restrict one. The kernel picks the backend of each connection: see
+``resources/balancing.py``.
 
 A previous daemon's table (``adopted``) stays unchanged until this host has learned the cluster's names.
 """
@@ -18,6 +19,7 @@ from tulle.features.published_ports.local_servers import HostListeners, LocalBac
 from tulle.features.published_ports.planner import Plan, PortPlanner
 from tulle.features.published_ports.port_status import MAX_PORTS, Cause, Obstacle, PortStatus
 from tulle.host.concurrency.checks import Check
+from tulle.host.firewall.foreign.port_rules import Restriction
 from tulle.host.firewall.published_ports import PublishedPortsTable
 from tulle.node.node import Node
 from tulle.resources.port_forms import Port
@@ -40,6 +42,16 @@ class PublishedPortsController:
         self._flows = BackendFlows()
         self._check = Check("the list of published ports", self._reconcile, debounce=PAUSE)
         self.status: Sequence[PortStatus] = ()
+        self.restrictions: Sequence[Restriction] = ()
+
+    def restrictions_of(self, port: Port, versions: Collection[int]) -> list[Restriction]:
+        """How the host's firewall restricts the clients of a port or range that use these IP versions."""
+        return [
+            each
+            for each in ([] if port.is_loopback else self.restrictions)
+            if (each.ports.protocol == port.protocol and each.version in versions)
+            and (each.ports.first <= port.numbers[-1] and port.number <= each.ports.last)
+        ]
 
     def opens(self, port: Port, address: IPv4Address | IPv6Address) -> bool:
         """Whether a port that is published here is open at this address of the host."""
@@ -87,6 +99,7 @@ class PublishedPortsController:
         found = self._planner.services()
         await self._local_backends.prepare(found)
         taken = await asyncio.to_thread(self._listeners.taken, found) if found else {}  # by processes
+        self.restrictions = await self._published.find_restrictions(found) if found else ()
         await self._publish(self._planner.plans(taken, self._is_starting()))
 
     async def _publish(self, plans: Mapping[Port, Plan]) -> None:
@@ -112,10 +125,10 @@ class PublishedPortsController:
         self.status = status
         if self._is_starting():
             return
-        in_kernel = published.ports, published.neighbours, published.draining
-        if (wanted, neighbours, draining) != in_kernel or published.adopted:
+        in_kernel = published.ports, published.neighbours, published.draining, published.restrictions
+        if (wanted, neighbours, draining, self.restrictions) != in_kernel or published.adopted:
             try:
-                await published.publish(wanted, neighbours, draining)
+                await published.publish(wanted, neighbours, draining, self.restrictions)
             except (OSError, UserError) as error:
                 refusal = Obstacle(Cause.FIREWALL, (str(error),))
                 self.status = [replace(entry, problem=entry.problem or refusal) for entry in status]

@@ -16,6 +16,7 @@ from tulle.features.trace import requests
 from tulle.features.trace.probes import Probes
 from tulle.features.trace.requests import ExitQuery, InterfaceQuery, ReachRequest, ipv4
 from tulle.features.trace.sources import ContainerSource, Sources
+from tulle.host.firewall.foreign.blocked_traffic import route_to
 from tulle.host.firewall.foreign.checkpoints import Traffic
 from tulle.host.firewall.foreign.outcome import Counts, losses_between
 from tulle.host.maps.egress import Destination
@@ -109,6 +110,10 @@ class ExternalProbes:
         found, address = listening[0]
         if address.version not in found.ip_versions:
             return IngressState(problem="no backend has an IPv6 address, so IPv6 clients are refused")
+        for restriction in self._ports.restrictions_of(asked, [address.version]):
+            interface, _ = await asyncio.to_thread(route_to, ip_address(client))
+            if not restriction.admits(int(ip_address(client)), interface, int(address)):
+                return IngressState(problem=str(restriction))
         before = await self._read_counters()
         answer = await asyncio.to_thread(packets.connect, address, number, protocol == "udp", _PROBE_TIMEOUT)
         dropped = await self._dropped(Traffic.PUBLISHED, version=address.version)

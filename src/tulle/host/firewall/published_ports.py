@@ -18,7 +18,7 @@ backend for the ports 8001 to 8100 changes one forward, not 100.
 
 ``publish`` prepares the firewall and the neighbour entries, changes the rules (``_load``), and then deletes
 the UDP conntrack entries of removed backends. The ``retry`` rules let a TCP client that one backend refuses
-try another.
+try another. The ``restricted_ports`` rules skip the clients that the host's own firewall refuses.
 """
 
 import asyncio
@@ -34,7 +34,8 @@ from typing import NamedTuple
 
 import msgspec
 
-from tulle.host.firewall import marks, retry
+from tulle.host.firewall import marks, restricted_ports, retry
+from tulle.host.firewall.foreign.port_rules import Restriction, restrictions
 from tulle.host.firewall.forwarding import Forwarding
 from tulle.host.firewall.source_routing import SourceRouting
 from tulle.host.firewall.table import Firewall
@@ -65,6 +66,7 @@ from tulle.host.reconcile.objects import KernelObject, Route, Sysctl, restore
 from tulle.host.reconcile.reconciler import Difference
 from tulle.networks.ipv6 import with_prefix
 from tulle.networks.mac_address import network_of
+from tulle.networks.port_ranges import PortRange
 from tulle.resources.balancing import hash_buckets, share_count
 from tulle.resources.port_forms import Port
 from tulle.resources.published_ports import Backend, reachable_over
@@ -123,6 +125,7 @@ class PublishedPortsTable:
         # What the last ``publish`` has set
         self.ports: BackendsByPort = {}
         self.draining: BackendsByPort = {}  # backends that get no new connections, but keep their open ones
+        self.restrictions: Sequence[Restriction] = ()
         self.neighbours: Mapping[IPv4Address, str] = {}
         """The bridge's permanent neighbour entries: the MAC addresses of backends that ARP does not reach."""
         self._bridge_index = 0  # the ifindex of the bridge that has these entries; 0: none has
@@ -130,6 +133,8 @@ class PublishedPortsTable:
         # Derived from ``ports``, so that a change touches only its own rules
         self._similar: dict[_Similar, BackendsByPort] = {}  # the ports, by what they share
         self._comments: dict[Forward, str] = {}  # the forwards in the kernel, with the comment of their rules
+
+        self._found: tuple[object, Sequence[Restriction]] = None, ()  # ``find_restrictions``, with its inputs
 
         # A previous daemon's table
         self.adopted = False  # whether the kernel still has it, because nothing was published since
@@ -156,18 +161,27 @@ class PublishedPortsTable:
         has_groups = any(comment.startswith(_GROUP_COMMENT) for comment in self._adopted_comments)
         return has_groups or port.size > 1 or f"port {port}" in self._adopted_comments
 
+    async def find_restrictions(self, ports: Iterable[Port]) -> Sequence[Restriction]:
+        """What the input rules of other firewalls currently mean for these ports."""
+        foreign = self._firewall.foreign
+        ranges = {PortRange(port.protocol, port.number, port.numbers[-1]) for port in ports}
+        if (inputs := (foreign.fingerprint, ranges)) != self._found[0]:
+            self._found = inputs, tuple(await asyncio.to_thread(restrictions, foreign.tables, ranges))
+        return self._found[1]
+
     async def publish(
         self,
         ports: BackendsByPort,
         neighbours: Mapping[IPv4Address, str],
         draining: BackendsByPort | None = None,
+        restricted: Sequence[Restriction] = (),
     ) -> None:
         """Publish exactly these ports. A port without backends only keeps its open connections.
         Raises OSError and UserError."""
         async with self._lock:
             changed = _changed(self.ports, ports) | _changed(self.draining, draining or {})
             was_adopted = self.adopted  # then any port may have had other backends
-            await self._publish(ports, neighbours)
+            await self._publish(ports, neighbours, restricted)
             self.draining = draining or {}
             await move_udp_clients(self._with_draining(changed), also_others=was_adopted)
 
@@ -178,17 +192,19 @@ class PublishedPortsTable:
     async def _restore(self) -> None:
         async with self._lock:  # others may have been published since the comparison
             self._bridge_index = 0  # its neighbours may be gone
-            await self._publish(self.ports, self.neighbours)
+            await self._publish(self.ports, self.neighbours, self.restrictions)
             await move_udp_clients(self._with_draining(self.ports))
 
-    async def _publish(self, ports: BackendsByPort, neighbours: Mapping[IPv4Address, str]) -> None:
+    async def _publish(
+        self, ports: BackendsByPort, neighbours: Mapping[IPv4Address, str], restricted: Sequence[Restriction]
+    ) -> None:
         if ports:
             await self._firewall.set_publishes(True)
             objects = [Forwarding(self._bridge), *loopback_access(self._bridge)]
             await asyncio.to_thread(restore, objects)
         await self._update_neighbours(neighbours)
-        await asyncio.to_thread(self._load, ports)
-        self.ports, self.adopted = ports, False
+        await asyncio.to_thread(self._load, ports, restricted)
+        self.ports, self.restrictions, self.adopted = ports, restricted, False
         await self._source_routing.set_wanted(bool(ports))
         if not ports:
             await self._firewall.set_publishes(False)
@@ -204,7 +220,7 @@ class PublishedPortsTable:
         await asyncio.to_thread(_set_neighbours, self._bridge, index, missing, gone)
         self._bridge_index, self.neighbours = index, neighbours
 
-    def _load(self, ports: BackendsByPort) -> None:
+    def _load(self, ports: BackendsByPort, restricted: Sequence[Restriction]) -> None:
         """Replace only the rules that change, if possible."""
         similar, old_forwards, new_forwards = _regrouped(self._similar, self.ports, ports)
         comments = dict(self._comments)  # a copy, since the kernel may refuse the change
@@ -213,11 +229,13 @@ class PublishedPortsTable:
         added = {forward: rules_for(forward) for forward in sorted(new_forwards - old_forwards, key=_comment)}
         # A rule is (chain, comment, expressions), and all rules of a forward have one comment.
         comments.update((forward, rules[0][1]) for forward, rules in added.items() if rules)
+        guards = restricted_ports.rules(restricted, self._bridge)
+        has_same_guards = self.adopted or restricted == self.restrictions  # adoption replaces them
         if not ports:
             self._table.remove()
-        elif not self._change_rules(outdated, list(added.values())):
+        elif not (has_same_guards and self._change_rules(outdated, list(added.values()), guards)):
             every = (added.get(forward) or rules_for(forward) for forward in comments)
-            self._write_whole_table([rule for rules in every for rule in rules])
+            self._write_whole_table([*guards, *(rule for rules in every for rule in rules)])
         self._similar, self._comments = similar, comments
 
     def _write_whole_table(self, rules: Sequence[nft.Rule]) -> None:
@@ -227,7 +245,9 @@ class PublishedPortsTable:
         except FileNotFoundError:  # the kernel cannot look for listening sockets, so only the daemon does
             self._table.write(commands(spares_listeners=False))
 
-    def _change_rules(self, outdated: Sequence[str], new: Sequence[Sequence[nft.Rule]]) -> bool:
+    def _change_rules(
+        self, outdated: Sequence[str], new: Sequence[Sequence[nft.Rule]], guards: Sequence[nft.Rule]
+    ) -> bool:
         """``new``: the rules of each new forward. Returns False if the whole table must be written."""
         if not self.adopted:
             return self._table.change_rules(outdated, itertools.chain(*new))
@@ -236,7 +256,7 @@ class PublishedPortsTable:
         wanted = Counter(comment for rules in new for _, comment, _ in rules)
         kept = {comment for comment, count in wanted.items() if found[comment] == count}
         missing = [rule for rules in new for rule in rules if rule[1] not in kept]
-        common = _common_rules(self._addresses, spares_listeners=True)
+        common = [*guards, *_common_rules(self._addresses, spares_listeners=True)]
         with suppress(FileNotFoundError):  # a chain is missing, or the kernel cannot look for sockets
             return bool(kept) and self._table.change_rules(found.keys() - kept, [*missing, *common])
         return False
@@ -443,7 +463,7 @@ def cluster_table(
 ) -> list[nft.Command]:
     """The commands that replace the table of all hosts' ports. For the options, see ``_hook_rules``."""
     all_rules = [*rules, *_common_rules(addresses, spares_listeners)]
-    return PUBLISHED.commands([*_CHAINS, *retry.CHAINS], all_rules, [retry.SET])
+    return PUBLISHED.commands([*_CHAINS, *retry.CHAINS, restricted_ports.CHAIN], all_rules, [retry.SET])
 
 
 def _common_rules(addresses: Sequence[IPv4Network | IPv6Network], spares_listeners: bool) -> list[nft.Rule]:

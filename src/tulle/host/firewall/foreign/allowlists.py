@@ -20,6 +20,7 @@ from tulle.host.firewall.foreign.blocked_traffic import INTERNET_ADDRESS, new_co
 from tulle.host.firewall.foreign.foreign_rules import (
     ANY_UPLINK,
     FAMILIES_OF,
+    UNLISTED,
     BaseChain,
     Condition,
     Field,
@@ -37,9 +38,7 @@ from tulle.host.firewall.ruleset import FirewallConfig
 from tulle.host.netlink import interfaces
 from tulle.problems import Code, Problem, limited
 
-_UNLISTED = {4: "198.19.255.254", 6: "2001:2::fffe"}
-"""By IP version, an address that no allowlist has, because its range is reserved for benchmarks."""
-_UNLISTED_DESTINATIONS = {4: (_UNLISTED[4], "10.255.255.254"), 6: (_UNLISTED[6], "fdff::fffe")}
+_UNLISTED_DESTINATIONS = {4: (UNLISTED[4], "10.255.255.254"), 6: (UNLISTED[6], "fdff::fffe")}
 """The second is for lists that allow everything but private addresses."""
 _UNLISTED_PORT = 9
 _DOCKER_BRIDGE, _PODMAN_BRIDGE = "docker0", "podman0"
@@ -113,7 +112,7 @@ class Allowlists:
     ) -> None:
         self._tables, self._config, self._networks = tables, config, networks
         self._uplink = route_to(INTERNET_ADDRESS)[0]
-        self._uplinks = {4: self._uplink, 6: route_to(ip_address(_UNLISTED[6]))[0]}
+        self._uplinks = {4: self._uplink, 6: route_to(ip_address(UNLISTED[6]))[0]}
         if self._uplinks[6] == ANY_UPLINK:  # no IPv6 route yet
             self._uplinks[6] = self._uplink
         # In firewalld, tulle's own rules for a host that is not set up look like a list.
@@ -137,7 +136,7 @@ class Allowlists:
             address = ip_address(source)
             link = route_to(address)[0]
         except ValueError:
-            address, link = ip_address(_UNLISTED[4]), self._uplink
+            address, link = ip_address(UNLISTED[4]), self._uplink
         client: Packet = {Field.SOURCE: single(int(address)), Field.INCOMING: link}
         port, commands = self._config.port, list[str]()
         for protocol in default_deny.PROTOCOLS if self.mesh_port else ():
@@ -162,7 +161,7 @@ class Allowlists:
         """
         port = self._config.port
         packet: Packet = {Field.PORT: single(port)}
-        unlisted: Packet = {Field.SOURCE: _address(_UNLISTED[4]), Field.INCOMING: self._uplink}
+        unlisted: Packet = {Field.SOURCE: _address(UNLISTED[4]), Field.INCOMING: self._uplink}
         for table in self._tables:
             # The chains to visit, and whether the jumps there have selected the port, and some sources.
             paths = [(base.name, False, False) for base in table.base_chains if base.hook == "input"]
@@ -265,7 +264,7 @@ class Allowlists:
                     {Field.INCOMING: bridge, Field.SOURCE: single(int(own[-1]))} for own in self._networks
                 ]
             rules = self._egress_rules(deny._replace(version=version))
-            outwards = self._outwards(version, _UNLISTED[version])
+            outwards = self._outwards(version, UNLISTED[version])
             if all(rule.matches(packet) is False for rule in rules for packet in packets) and all(
                 deny.table.drops(deny.base, {**outwards, **packet})
                 for packet in packets

@@ -34,6 +34,8 @@ class Field(StrEnum):
     REVERSE_PATH_BY_MARK = "fib saddr . mark . iif"
     UNSELECTIVE = "unselective"
     """Such as a rate limit, or "for this host": it selects neither clients nor services."""
+    RATE = "rate"
+    """A limit of packets or connections, of which it is not known whether it matches the excess."""
     OTHER = "other"
 
 
@@ -65,6 +67,8 @@ ANY_UPLINK = "any uplink"
 """In a packet: any interface but loopback."""
 FAMILIES_OF: Mapping[Value, tuple[str, ...]] = {"ipv4": ("ip", "inet"), "ipv6": ("ip6", "inet")}
 """The families of the tables that see the packets of an IP version."""
+UNLISTED = {4: "198.19.255.254", 6: "2001:2::fffe"}
+"""By IP version, an address that no allowlist has, because its range is reserved for benchmarks."""
 
 
 def addresses(network: IPv4Network | IPv6Network) -> range:
@@ -105,6 +109,7 @@ class Condition(NamedTuple):
 
 
 UNKNOWN, UNSELECTIVE = Condition(Field.OTHER), Condition(Field.UNSELECTIVE)
+RATE_LIMIT, NOT_IN_IPSET = Condition(Field.RATE), Condition(Field.OTHER, negated=True)
 REVERSE_PATHS = Field.REVERSE_PATH, Field.REVERSE_PATH_BY_MARK
 
 

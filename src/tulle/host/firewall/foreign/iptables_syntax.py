@@ -7,6 +7,8 @@ from collections.abc import Collection, Iterator, Sequence
 from ipaddress import ip_network
 
 from tulle.host.firewall.foreign.foreign_rules import (
+    NOT_IN_IPSET,
+    RATE_LIMIT,
     UNKNOWN,
     Condition,
     Field,
@@ -18,7 +20,7 @@ from tulle.host.firewall.foreign.foreign_rules import (
     subnet_of,
 )
 from tulle.host.firewall.foreign.nft_rules import XT_TARGETS
-from tulle.host.firewall.foreign.xt_matches import tcp_flags
+from tulle.host.firewall.foreign.xt_matches import RATE_MATCHES, tcp_flags
 from tulle.host.firewall.marks import AWAITS_ROUTING, MASK
 
 _VERDICTS = {**XT_TARGETS, "ACCEPT": Verdict.ACCEPT, "RETURN": Verdict.RETURN}
@@ -26,7 +28,7 @@ _JUMPS = {"-j": Verdict.JUMP, "-g": Verdict.GOTO}
 _NAMED = {"-i": Field.INCOMING, "-o": Field.OUTGOING, "-p": Field.PROTOCOL}
 _ADDRESSES = {"-s": Field.SOURCE, "-d": Field.DESTINATION}
 _OPTIONS = {field: option for option, field in (_NAMED | _ADDRESSES).items()}
-_KNOWN_MATCHES = "tcp", "udp", "multiport", "mark", "comment", "conntrack", "state"
+_KNOWN_MATCHES = "tcp", "udp", "multiport", "mark", "comment", "conntrack", "state", "set"
 _RPFILTER_OPTIONS = "--invert", "--validmark", "--accept-local"
 _WHOLE_MARK = "0xffffffff"
 _SET_MARK = f"MARK --set-xmark {AWAITS_ROUTING:#x}/{MASK:#x}"
@@ -54,8 +56,14 @@ def _split(text: str) -> list[str]:
 
 
 def _conditions(words: Sequence[str]) -> Iterator[Condition]:
+    counts_connections, is_limit = "--set" in words or "--hitcount" in words, False
     for index, option in enumerate(words):
         arguments = words[index + 1 : index + 3]
+        if option == "-m" and arguments:
+            is_limit = arguments[0] in RATE_MATCHES or (arguments[0] == "recent" and counts_connections)
+        if is_limit:  # the options of a match follow it
+            yield from [RATE_LIMIT] if option == "-m" else ()
+            continue
         if not option.startswith("-") or (option == "-m" and arguments and arguments[0] in _KNOWN_MATCHES):
             continue
         if option in _RPFILTER_OPTIONS:
@@ -86,7 +94,7 @@ def _condition(option: str, arguments: Sequence[str], negated: bool) -> Conditio
     if option == "--mark":
         value, _, mask = argument.partition("/")
         return Condition(Field.MARK, (Mark(int(value, 0), int(mask or _WHOLE_MARK, 0)),), negated)
-    return UNKNOWN
+    return NOT_IN_IPSET if option == "--match-set" and negated else UNKNOWN
 
 
 def format_rule(rule: ForeignRule) -> str:

@@ -15,6 +15,7 @@ from typing import NamedTuple
 
 from tulle.host.firewall.foreign import xt_matches
 from tulle.host.firewall.foreign.foreign_rules import (
+    RATE_LIMIT,
     REVERSE_PATHS,
     UNKNOWN,
     UNSELECTIVE,
@@ -60,6 +61,7 @@ _FIB_DESTINATION, _FIB_MARK, _FIB_SOURCE_AND_INCOMING = 2, 4, 1 | 8
 _NETWORK, _TRANSPORT = 1, 2
 _ANONYMOUS = "__"  # begins the name of a set that is written inside a rule
 _LOADS = "meta", "ct", "payload", "fib"
+_LIMITS = "limit", "connlimit", "dynset"  # a dynset without a limit is an action
 _ACTIONS = frozenset({"counter", "log", "immediate", "reject", "target"})
 _STATES = {1: "invalid", 2: "established", 4: "related", 8: "new", 64: "untracked"}
 _NAMES = {Field.PROTOCOL: {6: "tcp", 17: "udp"}, Field.FAMILY: {2: "ipv4", 10: "ipv6"}}
@@ -153,7 +155,7 @@ class Decoder(NamedTuple):
                 loaded = _OTHER
                 # A rate limit selects no client or service, unless it matches the excess (`limit rate over`).
                 is_limit = kind == "limit" and number_of(attrs[_LIMIT_FLAGS]) != _LIMIT_OVER
-                conditions.append(UNSELECTIVE if is_limit else UNKNOWN)
+                conditions.append(UNSELECTIVE if is_limit else RATE_LIMIT if kind in _LIMITS else UNKNOWN)
             begins_test = kind not in (*_LOADS, "bitwise")
         return [build(tuple(conditions), *rule.verdict())]
 

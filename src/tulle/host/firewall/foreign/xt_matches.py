@@ -5,7 +5,15 @@ rules, so that tulle can evaluate other firewalls. The layouts are from linux/ne
 import struct
 from collections.abc import Iterator
 
-from tulle.host.firewall.foreign.foreign_rules import UNKNOWN, Condition, Field, Mark, reverse_path
+from tulle.host.firewall.foreign.foreign_rules import (
+    NOT_IN_IPSET,
+    RATE_LIMIT,
+    UNKNOWN,
+    Condition,
+    Field,
+    Mark,
+    reverse_path,
+)
 
 SYN = 0x02
 _ALL_PORTS = 0, 0xFFFF
@@ -17,6 +25,9 @@ _CONNTRACK = struct.Struct("=146x3H")  # which fields are compared, which are in
 _ONLY_STATE, _STATE_ALIAS = 1, 1 << 13  # "the state is compared"; "it was written as -m state"
 _STATES = {1: "invalid", 2: "established", 4: "related", 8: "new", 256: "untracked"}
 _NAT_STATES = 64 | 128  # SNAT and DNAT, which tulle cannot evaluate
+RATE_MATCHES = "limit", "hashlimit", "connlimit"
+_RECENT, _RECENT_SET = struct.Struct("=IIB"), 2
+_IPSET_FLAGS, _IPSET_INVERT = 3, 1  # the offset of the flags in ``xt_set_info``, and one of them
 _RPFILTER_LOOSE, _RPFILTER_MARK, _RPFILTER_INVERT = 1, 2, 8
 
 
@@ -44,8 +55,18 @@ def conditions(name: str, revision: int, info: bytes) -> Iterator[Condition]:
         yield Condition(Field.STATE, states, bool(inverted)) if is_known else UNKNOWN
     elif name == "rpfilter" and not info[0] & _RPFILTER_LOOSE:
         yield reverse_path(is_valid=not info[0] & _RPFILTER_INVERT, uses_mark=bool(info[0] & _RPFILTER_MARK))
+    elif name in RATE_MATCHES or (name == "recent" and _counts_connections(info)):
+        yield RATE_LIMIT
+    elif name == "set" and revision and info[_IPSET_FLAGS] & _IPSET_INVERT:
+        yield NOT_IN_IPSET
     else:
         yield UNKNOWN
+
+
+def _counts_connections(recent: bytes) -> bool:
+    """Whether ``-m recent`` is part of a rate limit. Otherwise it looks clients up, as for port knocking."""
+    _, hit_count, action = _RECENT.unpack_from(recent)
+    return bool(hit_count or action & _RECENT_SET)
 
 
 def tcp_flags(matches_syn: bool, negated: bool) -> Condition:

@@ -1,0 +1,339 @@
+"""Finds the input rules of the host's own firewall that restrict a published port, such as `ufw deny 8080`.
+
+A published port is forwarded, so input chains never see its clients. tulle therefore evaluates these chains
+itself, and does not forward the clients that they would refuse (``firewall/restricted_ports.py``).
+
+A chain restricts a port only if it refuses an unknown client, and a rule *names* the port: the rule that
+refuses, or a rule that accepts the port for a list of sources or interfaces. A default deny alone never
+does, because publishing the port is the user's request. Bans and rate limits are ignored. In a restricted
+port's list, a ban applies only if it has the port itself, as in `ufw deny from ADDRESS to any port 8080`.
+
+Rules compare a few ranges of ports and addresses, and a few interface names. So one sample packet for each
+*segment* between their bounds shows what happens to all packets. No I/O.
+"""
+
+from bisect import bisect_left, bisect_right
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from fnmatch import fnmatchcase
+from ipaddress import IPv4Address, IPv6Address, ip_address, summarize_address_range
+from itertools import pairwise
+from typing import NamedTuple
+
+from tulle.host.firewall.foreign.foreign_rules import (
+    FAMILIES_OF,
+    NOT_IN_IPSET,
+    UNLISTED,
+    BaseChain,
+    Condition,
+    Field,
+    ForeignRule,
+    ForeignTable,
+    Packet,
+    Verdict,
+    single,
+)
+from tulle.names.short_names import some_of
+from tulle.networks.port_ranges import PortRange
+
+ADDRESS_TYPES: Mapping[int, type[IPv4Address | IPv6Address]] = {4: IPv4Address, 6: IPv6Address}
+ALL_ADDRESSES = {4: range(1 << 32), 6: range(1 << 128)}
+ANY_INTERFACE = "*"
+_MAX_NAMED_PORTS = 32_767
+"""A rule for a longer range, such as 1024 to 65535, is a default and names no port."""
+_UNSELECTIVE = Field.UNSELECTIVE, Field.RATE
+_UFW_DEFAULT = "ufw-skip-to-policy-", "ufw6-skip-to-policy-"
+"""ufw's after.rules send some noisy ports, such as 445, to these chains: its default deny without logging."""
+
+
+class Admitted(NamedTuple):
+    """The ``sources`` that may connect through an ``interface`` to some of the host's addresses.
+
+    Addresses are ranges of numbers. An interface name can end with ``*``.
+    """
+
+    interface: str
+    destinations: range
+    sources: tuple[range, ...]
+
+
+class Restriction(NamedTuple):
+    """Who may use some ports over one IP version, according to the input ``chains`` with these names.
+
+    The first entry of ``admitted`` that has a packet's interface and destination applies; the last has all.
+    ``is_incomplete``: a rule admits further clients by a condition that tulle cannot express, such as a named
+    set. The ports stay closed to these clients.
+    """
+
+    ports: PortRange
+    version: int
+    admitted: tuple[Admitted, ...]
+    chains: tuple[str, ...]
+    is_incomplete: bool = False
+
+    def __str__(self) -> str:
+        clients = [client for entry in self.admitted for client in self._shown(entry)]
+        who = f"only {some_of(clients)}" if clients else "no client"
+        return f"{' and '.join(self.chains)} admits {who}"
+
+    def _shown(self, entry: Admitted) -> Iterator[str]:
+        where = "" if entry.interface == ANY_INTERFACE else f" on {entry.interface}"
+        if entry.destinations != ALL_ADDRESSES[self.version]:
+            where += f" at {next(self._subnets(entry.destinations))}"
+        elif entry is self.admitted[-1] and len(self.admitted) > 1:
+            where = " elsewhere"
+        if entry.sources == (ALL_ADDRESSES[self.version],):
+            yield f"clients{where}"
+        else:
+            yield from (subnet + where for span in entry.sources for subnet in self._subnets(span))
+
+    def _subnets(self, span: range) -> Iterator[str]:
+        kind = ADDRESS_TYPES[self.version]
+        for subnet in summarize_address_range(kind(span[0]), kind(span[-1])):
+            yield str(subnet[0] if subnet.num_addresses == 1 else subnet)
+
+    def admits(self, client: int, interface: str, destination: int) -> bool:
+        """Whether a client's packets are forwarded if they arrive through this interface."""
+        entry = next(
+            entry
+            for entry in self.admitted
+            if fnmatchcase(interface, entry.interface) and destination in entry.destinations
+        )
+        return any(client in span for span in entry.sources)
+
+
+def restrictions(tables: Sequence[ForeignTable], published: Iterable[PortRange]) -> list[Restriction]:
+    """The restrictions of these ports. Ports that all clients may use have none."""
+    chains = [
+        _InputChain(table, base)
+        for table in tables
+        for base in table.base_chains
+        if base.hook == "input" and table.family in ("ip", "ip6", "inet")
+    ]
+    named = {span for chain in chains for rule in chain.all_rules() for span in _named_ports(rule)}
+    found: list[Restriction] = []
+    for protocol, first, last in sorted(set(published)):
+        for numbers in _segments(range(first, last + 1), named):
+            if any(numbers[0] in span for span in named):
+                ports = PortRange(protocol, numbers[0], numbers[-1])
+                found += filter(None, (_restriction(chains, ports, version) for version in (4, 6)))
+    return found
+
+
+class _Sources:
+    """All source addresses of an IP version, cut into segments. A set of segments is a bit mask."""
+
+    def __init__(self, rules: Iterable[ForeignRule], version: int) -> None:
+        self._version = version
+        self._segments = _segments(ALL_ADDRESSES[version], _spans(rules, Field.SOURCE, version))
+        self._starts = [segment.start for segment in self._segments]
+        self.all = (1 << len(self._segments)) - 1
+        self.unlisted = 1 << bisect_right(self._starts, int(ip_address(UNLISTED[version]))) - 1
+
+    def selected(self, condition: Condition) -> int:
+        mask = 0
+        for span in _of_version(condition, self._version):
+            mask |= (1 << bisect_left(self._starts, span.stop)) - (1 << bisect_left(self._starts, span.start))
+        return self.all & ~mask if condition.negated else mask
+
+    def spans(self, mask: int) -> tuple[range, ...]:
+        joined: list[range] = []
+        for segment in (each for bit, each in enumerate(self._segments) if mask >> bit & 1):
+            is_adjacent = joined and joined[-1].stop == segment.start
+            joined.append(range(joined.pop().start, segment.stop) if is_adjacent else segment)
+        return tuple(joined)
+
+
+class _Outcome(NamedTuple):
+    """What a chain does with each source, as masks of ``_Sources``. ``denied``: the sources that it drops
+    with a rule that names the port, or after a jump that does. All others meet a default deny or a ban."""
+
+    accepted: int
+    returned: int
+    denied: int
+
+
+class _InputChain:
+    """A base chain and the chains that it calls, without the rules that never restrict a port."""
+
+    def __init__(self, table: ForeignTable, base: BaseChain) -> None:
+        self.table, self._base, self.name = table, base, table.chain_name(base.name)
+        self._rules: dict[str, list[ForeignRule]] = {}
+        for place, rule in table.reachable(base.name):
+            if rule.verdict not in (Verdict.LOG, Verdict.NONE) and not _is_ban(rule):
+                self._rules.setdefault(place.chain, []).append(rule)
+
+    def all_rules(self) -> Iterator[ForeignRule]:
+        return (rule for rules in self._rules.values() for rule in rules)
+
+    def outcome(self, packet: Packet, sources: _Sources) -> _Outcome:
+        """The result for all sources of an otherwise equal packet."""
+
+        def walk(chain: str, pending: int, is_named: bool) -> _Outcome:
+            accepted = returned = denied = 0
+            for rule in self._rules.get(chain, ()):
+                has_port = is_named or _names_port(rule, packet)
+                matched, is_certain = _match(rule, packet, sources, has_port)
+                if not (matched := matched & pending):
+                    continue
+                result = _Outcome(
+                    matched if rule.verdict is Verdict.ACCEPT else 0,
+                    matched if rule.verdict is Verdict.RETURN else 0,
+                    matched if rule.verdict is Verdict.DROP and has_port else 0,
+                )
+                if rule.target:
+                    result = walk(rule.target, matched, has_port)
+                if not is_certain:  # it drops nobody for certain
+                    matched, result = result.accepted | result.returned, result._replace(denied=0)
+                accepted, denied = accepted | result.accepted, denied | result.denied
+                pending &= ~matched
+                if rule.verdict is Verdict.JUMP:
+                    pending |= result.returned
+                else:
+                    returned |= result.returned
+            return _Outcome(accepted, returned | pending, denied)
+
+        accepted, returned, denied = walk(self._base.name, sources.all, is_named=False)
+        return _Outcome(accepted if self._base.has_drop_policy else accepted | returned, 0, denied)
+
+    def lists(self, port: Packet) -> Iterator[list[Condition]]:
+        """For each rule that lets only some clients pass at this named port, the conditions for them."""
+        paths: list[tuple[str, bool, list[Condition]]] = [(self._base.name, False, [])]
+        for chain, is_named, selected in paths:  # the loop appends to the list
+            for rule in self._rules.get(chain, ()):
+                if rule.matches(port) is False:
+                    continue
+                has_port = is_named or _names_port(rule, port)
+                clients = [*selected, *(each for each in rule.conditions if _selects_clients(each, port))]
+                if rule.target and (rule.target, has_port, clients) not in paths:
+                    paths.append((rule.target, has_port, clients))
+                elif rule.verdict is Verdict.DROP:
+                    clients = [each for each in clients if each.negated and each.field is not Field.INCOMING]
+                if has_port and clients and not rule.target:
+                    yield clients
+
+
+def _match(rule: ForeignRule, packet: Packet, sources: _Sources, has_port: bool) -> tuple[int, bool]:
+    """The sources that a rule may match, and whether it certainly does.
+
+    A named set is taken to be empty, so that an unknown list fails closed. An unknown test is false, except
+    in a return that is not about the port: that is usually "for this host", as in ufw-not-local.
+    """
+    matched, is_certain = sources.all, True
+    for condition in rule.conditions:
+        if condition.field is Field.SOURCE:
+            matched &= sources.selected(condition)
+        elif condition.lookup is not None or condition == NOT_IN_IPSET:
+            continue
+        elif (matches := condition.matches(packet)) is False:
+            return 0, True
+        elif matches is None:
+            if condition.field not in _UNSELECTIVE and (has_port or rule.verdict is not Verdict.RETURN):
+                return 0, True
+            is_certain = False
+    return matched, is_certain
+
+
+def _restriction(chains: Sequence[_InputChain], ports: PortRange, version: int) -> Restriction | None:
+    port: Packet = {
+        Field.PROTOCOL: ports.protocol,
+        Field.PORT: single(ports.first),
+        Field.TRACKED_PORT: single(ports.first),
+        Field.STATE: "new",
+        Field.TCP_FLAGS: "syn",
+    }
+    packet = {**port, Field.FAMILY: f"ipv{version}"}
+    # iptables has a table for each IP version, and a list for IPv4 must not leave IPv6 open.
+    with_list = {chain.table.name for chain in chains if any(chain.lists(port))}
+    chains = [chain for chain in chains if chain.table.family in FAMILIES_OF[packet[Field.FAMILY]]]
+    rules = [rule for chain in chains for rule in chain.all_rules() if rule.matches(packet) is not False]
+    sources, everywhere = _Sources(rules, version), ALL_ADDRESSES[version]
+    restricting: dict[_InputChain, None] = {}
+
+    def entry_for(interface: str, destinations: range) -> Admitted:
+        arriving, admitted = (
+            {**packet, Field.INCOMING: interface, Field.DESTINATION: destinations},
+            sources.all,
+        )
+        for chain in chains:
+            accepted, _, denied = chain.outcome(arriving, sources)
+            if sources.unlisted & (~accepted if chain.table.name in with_list else denied):
+                restricting[chain] = None
+                admitted &= accepted
+        return Admitted(interface, destinations, sources.spans(admitted))
+
+    destinations = _segments(everywhere, _spans(rules, Field.DESTINATION, version))
+    found: list[Admitted] = []  # from the general to the specific, and only what differs
+    for interface in _interfaces(rules):
+        by_destination = [entry_for(interface, span) for span in destinations]
+        usual = max(by_destination, key=lambda entry: entry.destinations.stop - entry.destinations.start)
+        entries = [usual._replace(destinations=everywhere)]
+        entries += (entry for entry in by_destination if entry.sources != usual.sources)
+        wider = [entry for entry in found if fnmatchcase(interface, entry.interface)]
+        if [entry[1:] for entry in entries] != [entry[1:] for entry in wider]:
+            found += entries
+    if not restricting:
+        return None
+    is_incomplete = any(
+        condition.lookup is not None or condition.field not in (Field.SOURCE, Field.INCOMING)
+        for chain in restricting
+        for clients in chain.lists(packet)
+        for condition in clients
+    )
+    names = tuple(chain.name for chain in restricting)
+    return Restriction(ports, version, tuple(reversed(found)), names, is_incomplete)
+
+
+def _named_ports(rule: ForeignRule) -> Iterator[range]:
+    for condition in () if rule.target.startswith(_UFW_DEFAULT) else rule.conditions:
+        if condition.field in (Field.PORT, Field.TRACKED_PORT) and not condition.negated:
+            spans = (span for span in condition.values if isinstance(span, range))
+            yield from (span for span in spans if len(span) <= _MAX_NAMED_PORTS)
+
+
+def _names_port(rule: ForeignRule, packet: Packet) -> bool:
+    port = packet[Field.PORT]
+    return isinstance(port, range) and any(port.start in span for span in _named_ports(rule))
+
+
+def _is_ban(rule: ForeignRule) -> bool:
+    """Whether it drops some sources, as fail2ban's thousands of rules do, without a port of its own."""
+    sources = [each for each in rule.conditions if each.field is Field.SOURCE and not each.negated]
+    if rule.verdict is not Verdict.DROP or not sources:
+        return False
+    return any(each.lookup is not None for each in sources) or not any(_named_ports(rule))
+
+
+def _selects_clients(condition: Condition, port: Packet) -> bool:
+    """Whether only some clients of a port meet a condition."""
+    if condition.field in (Field.FAMILY, Field.DESTINATION, *_UNSELECTIVE):
+        return False
+    if condition.field is Field.INCOMING and condition.negated and condition.values == ("lo",):
+        return False
+    return condition.matches(port) is None
+
+
+def _spans(rules: Iterable[ForeignRule], field: Field, version: int) -> set[range]:
+    """The address ranges with which rules compare a field."""
+    conditions = (each for rule in rules for each in rule.conditions if each.field is field)
+    return {span for condition in conditions for span in _of_version(condition, version)}
+
+
+def _of_version(condition: Condition, version: int) -> Iterator[range]:
+    """Numbers of up to 32 bits are IPv4 addresses."""
+    spans = (span for span in condition.values if isinstance(span, range))
+    return (span for span in spans if (span.stop <= 1 << 32) == (version == 4))
+
+
+def _interfaces(rules: Iterable[ForeignRule]) -> list[str]:
+    """The interface names and patterns that rules compare, the widest first. Loopback has no clients."""
+    conditions = (each for rule in rules for each in rule.conditions if each.field is Field.INCOMING)
+    names = {name for each in conditions for name in each.values if isinstance(name, str)} - {"lo"}
+    return sorted({ANY_INTERFACE, *names}, key=lambda name: (not name.endswith("*"), len(name), name))
+
+
+def _segments(whole: range, spans: Iterable[range]) -> list[range]:
+    """Cut a range at the bounds of others."""
+    bounds = {
+        bound for span in spans for bound in (span.start, span.stop) if whole.start < bound < whole.stop
+    }
+    return [range(start, stop) for start, stop in pairwise([whole.start, *sorted(bounds), whole.stop])]
