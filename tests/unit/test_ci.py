@@ -9,6 +9,8 @@ from pathlib import Path
 import pytest
 
 import gate
+from e2e.releases import PREVIOUS_RELEASE
+from lab.released import released_source
 
 ROOT = Path(__file__).parents[2]
 STEPS = """
@@ -89,6 +91,7 @@ def test_the_guests_of_other_kernels_give_each_test_its_arguments() -> None:
 
 def test_the_previous_release_unpacks_nothing_into_this_checkout(tmp_path: Path) -> None:
     """Unpacked tools have absolute paths, which would point into its deleted clone."""
+    released_source(PREVIOUS_RELEASE)  # skips this test in a source archive
     marker = Path("build") / tmp_path.name
     test = tmp_path / "test_unpacking.py"
     test.write_text(f"import os\ndef test_unpacking(): os.mkdir('{marker}')")

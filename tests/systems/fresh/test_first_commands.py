@@ -57,10 +57,10 @@ def test_other_demo(root: Path, system: str, target: str) -> None:
     assert re.search(r"All \d+ checks succeeded", bare.sh(f"make -C ~/tulle {target}"))
 
 
-def test_unit_tests_pass_in_a_source_archive(root: Path) -> None:
+def test_unit_tests_pass_in_a_source_archive_without_systemd(root: Path) -> None:
     bare = BareSystem(root, SYSTEMS[0])
     unpack_archive(root / "root/tulle")
-    bare.sh("make -C ~/tulle unit")
+    bare.sh("make -C ~/tulle unit; test ! -e /usr/bin/systemctl")
 
 
 def test_a_user_installs_an_archive_with_sudo_and_again_after_a_change(root: Path) -> None:
