@@ -5,17 +5,20 @@ from contextlib import AsyncExitStack
 from dataclasses import replace
 
 import pytest
+from msgspec import structs
 
 from browser.browser import Browser
 from browser.conftest import Run, Serve, ShownDaemon
-from browser.example_networks import Box, Example, small
+from browser.example_networks import Box, Example, name_of, small
 from browser.map_page import CHIPS, DETAILS, OUTAGE, SUMMARY, button, by_id, chip, is_in_sight
 from tulle.features.map import feed
 from tulle.features.map.bridge import serve_page
+from tulle.report.schema import ConnectionAttrs
 from tulle.trace.facts import Trace
 
 pytestmark = pytest.mark.slow
 
+PROBLEMS = "[...document.querySelectorAll('#problems li')].map(one => one.innerText)"
 VERDICT = "document.querySelector('#details [role=status]').innerText"
 
 
@@ -160,3 +163,68 @@ def test_a_wrong_link_says_where_to_get_the_right_one(
     for wrong in (root, f"{root}/map", f"{root}/{'x' * 22}/map", link.removesuffix("map"), single_use):
         browser.open(wrong)
         assert "the whole link that `tulle map` printed" in browser.run("document.body.innerText")
+
+
+def test_a_cut_off_host_is_reported_before_its_connections_time_out(browser: Browser, serve: Serve) -> None:
+    example = Example(["h1", "h2"], [Box("web", 0, "10.32.0.1")])
+    address, daemon = serve(example)
+    browser.open(address)
+    browser.wait(f"{SUMMARY}.endsWith('no problems')")
+    report, no_reply = daemon.current, ConnectionAttrs(reason="fastdp: no reply; sleeve: no reply")
+    pending = [structs.replace(one, state="pending", attrs=no_reply) for one in report.router.connections]
+    for state, responds in (("suspect", True), ("failed", False), ("failed", True)):
+        daemon.host_views.told = example.host_views() if responds else {name_of(1): "timed out"}
+        daemon.current = structs.replace(
+            report,
+            router=structs.replace(report.router, connections=pending),
+            hosts=[report.hosts[0], structs.replace(report.hosts[1], state=state)],
+        )
+        blames_transports = state == "failed" and responds  # its daemon is reachable, so only UDP is blocked
+        browser.wait(f"{PROBLEMS}.length === {1 + blames_transports}", 20)
+        browser.wait(f"{SUMMARY}.startsWith('1 of 2') === {str(state == 'failed').lower()}")
+        assert browser.run(PROBLEMS)[0].startswith("h2 is unreachable")
+
+
+def test_a_trace_from_a_removed_container_says_so(browser: Browser, serve: Serve) -> None:
+    example = Example(["h1", "h2"], [Box("web", 0, "10.32.0.1"), Box("db", 1, "10.36.0.1")])
+    address, daemon = serve(example)
+    browser.open(address)
+    trace(browser, "web", "db")
+    daemon.show(replace(example, boxes=example.boxes[1:]))
+    browser.wait(f"{DETAILS}.includes('stopped or removed')")
+    browser.click(button("aside button", "Trace again"))
+    browser.wait(f"{VERDICT} === 'Trace failed: web has stopped or was removed'", 10)
+    assert len(daemon.tracer.asked) == 1
+
+
+def test_an_outdated_trace_stays_outdated(browser: Browser, serve: Serve) -> None:
+    example = Example(["h1", "h2"], [Box("web", 0, "10.32.0.1"), Box("db", 1, "10.36.0.1")])
+    address, daemon = serve(example)
+    browser.open(address)
+    trace(browser, "web", "db")
+    daemon.show(replace(example, gone=(1,)))
+    browser.wait(f"{SUMMARY}.startsWith('1 of 2')")
+    daemon.show(example)
+    browser.wait(f"{SUMMARY}.endsWith('no problems')")
+    assert browser.run(VERDICT).startswith("This result is out of date.")
+
+
+def test_a_page_that_is_opened_during_a_restart_recovers(
+    browser: Browser, serve: Serve, run: Run, map_command: AsyncExitStack
+) -> None:
+    _, daemon = serve(small())
+    link, _ = run(map_command.enter_async_context(serve_page(daemon.socket)))
+    run(daemon.stop())
+    browser.open(link)
+    browser.wait(f"{OUTAGE}.startsWith('The daemon is not running')", 10)
+    run(daemon.start())
+    browser.wait(f"{SUMMARY}.endsWith('no problems') && !{OUTAGE}", 20)
+
+
+def test_typing_a_port_does_not_scroll_a_narrow_page(browser: Browser, serve: Serve) -> None:
+    browser.screen(390, 700)
+    browser.open(serve(small())[0])
+    trace(browser, "web", "db")
+    browser.run(f"scrollTo(0, 0); {by_id('port')}.focus({{preventScroll: true}})")
+    browser.type("5432")
+    assert browser.run(f"[{by_id('port')}.value, scrollY]") == ["5432", 0]

@@ -12,7 +12,7 @@ from contextlib import asynccontextmanager
 import aiohttp
 from aiohttp import web
 
-from tulle.features.map.page import HEADERS, page_files
+from tulle.features.map.page import HEADERS, INDEX, page_files
 
 _PAGES = {"map", "map/data", "trace", *(f"map/{name}" for name in page_files())}
 _FORWARDED_HEADERS = ("Content-Type", "Content-Encoding", *HEADERS)
@@ -76,7 +76,14 @@ class _ReverseProxy:
                 }
                 return web.Response(body=await response.read(), status=response.status, headers=kept)
         except aiohttp.ClientError:
-            return web.Response(text=_NO_DAEMON, status=502)
+            return _without_daemon(page)
+
+
+def _without_daemon(page: str) -> web.Response:
+    """The page loads even now, so that it shows the cluster as soon as the daemon is back."""
+    if (file := page_files().get(INDEX if page == "map" else page.removeprefix("map/"))) is None:
+        return web.Response(text=_NO_DAEMON, status=502)
+    return web.Response(text=file[0], content_type=file[1], headers=HEADERS)
 
 
 def _check(given: str, secret: str) -> None:

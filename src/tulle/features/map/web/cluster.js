@@ -29,7 +29,7 @@ export function clusterOf(sections) {
   return {
     hosts, paths, networks,
     containers: hosts.flatMap((host) => host.containers),
-    problems: [...hostProblems(hosts, sections), ...pathProblems(paths)],
+    problems: [...cutOffProblems(hosts), ...hostProblems(hosts, sections), ...pathProblems(paths.filter(isToBlame))],
     clients: sections.clients.map((client) => ({ ...client, id: `client ${client.name} ${client.address}` })),
     ports: sections.ports,
     gateways: sections.gateways,
@@ -129,6 +129,17 @@ function containerOf([id, fullName, addresses, image = "", names = [], rules = "
 }
 
 // --- problems: each has a `key`, `text`, `code` and `severity`, and the `hosts` or the `paths` that have it
+
+// The daemon reports an unreachable host only when its connections have timed out, which takes many seconds.
+function cutOffProblems([here, ...others]) {
+  const isCutOff = (host) => (host.state === "unreachable" || host.suspect) && pathBetween(host, here)?.state === "broken";
+  return others.filter(isCutOff).map(({ id, name }) => ({
+    key: id, text: `${name} is unreachable; check that it is up and connected`, code: "host-unreachable", severity: "error", hosts: [],
+  }));
+}
+
+// No transport is at fault if the host at one end does not respond at all.
+const isToBlame = ({ ends }) => !ends.some((host) => host.suspect || (host.state === "unreachable" && host.unknown));
 
 function hostProblems(hosts, sections) {
   const problems = new Map();

@@ -40,9 +40,9 @@ export async function followDaemon(onSections, onOutage) {
     try {
       const changes = await get(`map/data?version=${version}`, DATA_TIMEOUT).finally(() => clearTimeout(overdue));
       sections = { ...(changes.complete ? {} : sections), ...changes.sections };
+      onOutage(""); // first, because an outage before the first response has no start time to show
       if (Object.keys(changes.sections).length) onSections(sections);
       version = changes.version;
-      onOutage("");
     } catch (error) {
       version = ""; // so that the daemon's first response does not wait for a change
       onOutage(error.message);

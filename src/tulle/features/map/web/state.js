@@ -10,7 +10,7 @@ export const state = {
   selectedHost: "", // the ID of a host or a VPN client
   selectedContainers: [], // one, or the two ends of a trace
   traceForm: { port: "", udp: false },
-  trace: undefined, // the last one: its form's values, `time`, `conditions`, and then `result` or `error`
+  trace: undefined, // the last one: its form's values, `time`, `conditions`, `isOutdated`, and `result` or `error`
   collapsed: new Set(), // the groups of containers that the user has closed
   expanded: new Set(), // the groups that show all their containers
 };
@@ -21,6 +21,9 @@ export const onChange = (callback) => { listener = callback; };
 
 function update(changes) {
   Object.assign(state, changes);
+  const { trace, outage, selectedContainers: ends } = state;
+  // For good: only another trace can show that the path works again.
+  if (trace && ends.length === 2) trace.isOutdated ||= Boolean(outage) || trace.conditions !== conditionsBetween(...ends);
   listener();
 }
 
@@ -107,6 +110,9 @@ export async function runTrace() {
   const trace = { port, udp, time: new Date(), conditions: conditionsBetween(source, target) };
   update({ trace });
   try {
+    // The daemon would take its address for that of an external client.
+    const missing = [source, target].find(({ trouble }) => trouble === "missing");
+    if (missing) throw new Error(`${missing.name} has stopped or was removed`);
     trace.result = await requestTrace({ from, to, udp, ...(port && { port }) });
   } catch (error) {
     trace.error = error.message;

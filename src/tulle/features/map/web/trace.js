@@ -1,6 +1,5 @@
 // The trace between the two selected containers: its verdict, advice and steps, and the form to repeat it.
 
-import { conditionsBetween } from "./cluster.js";
 import { h } from "./preact.js";
 import { editTraceForm, runTrace, select, state } from "./state.js";
 import { Message } from "./text.js";
@@ -8,9 +7,9 @@ import { Message } from "./text.js";
 const STATUSES = ["problem", "note", "unknown", "ok"]; // of a step, most important first
 
 export function Trace() {
-  const { trace, selectedContainers: [source, target] } = state;
+  const { trace, selectedContainers: [, target] } = state;
   const { result, error } = trace;
-  const isOutdated = result && (state.outage || trace.conditions !== conditionsBetween(source, target));
+  const isOutdated = result && trace.isOutdated;
   const steps = result?.steps ?? [];
   return [
     h("p", { id: "verdict", role: "status", class: isOutdated ? "old" : error || result?.reached === false ? "bad" : "" },
