@@ -4,7 +4,7 @@ that it is on.
 The methods that take a query call the client's ``Resolver``; ``client`` is its packed source address.
 """
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from ipaddress import IPv4Address, IPv4Network
 from random import Random
 from weakref import WeakValueDictionary
@@ -14,7 +14,7 @@ from tulle.names.nameserver import Nameserver
 from tulle.names.nearest import NEAREST_LABEL
 from tulle.names.question import HEADER
 from tulle.names.resolver import Resolver, Searched, Verdict
-from tulle.names.visible import View, VisibleNames
+from tulle.names.visible import Basis, View, VisibleNames
 
 _IPV4_SIZE = 4
 
@@ -43,6 +43,8 @@ class NetworkAnswers:
         self._resolvers: WeakValueDictionary[View, Resolver] = WeakValueDictionary()
         """A resolver lasts as long as a client has its view."""
         self._by_client: dict[bytes, Resolver] = {}
+        self.view_listeners: list[Callable[[bytes | None], None]] = []
+        """Called with each client whose view has changed; with None if that of any client may have."""
         self._names = self._visible(View())
         self._default = self._resolver(View())
 
@@ -57,18 +59,28 @@ class NetworkAnswers:
             self._isolated = subnets
             self._resolvers.clear()
             self._names = self._visible(View())
-        self._default = self._resolver(View())
-        before, self._by_client = self._by_client, {}  # keeps the weakly held resolvers, with their caches
-        self.update_views(clients)
-        del before
+        before, self._default = self._default, self._resolver(View())
+        if before is not self._default:
+            self._view_changed(None)
+        self.update_views({**dict.fromkeys(map(IPv4Address, self._by_client)), **clients})
 
     def update_views(self, clients: Mapping[IPv4Address, View | None]) -> None:
         """Set the views of some containers by address; None: the view of the shared network."""
         for address, view in clients.items():
-            if view is None or view == View():
-                self._by_client.pop(address.packed, None)
-            else:
-                self._by_client[address.packed] = self._resolver(view)
+            client = address.packed
+            before = self._by_client.pop(client, None)
+            if view is not None and view != View():
+                self._by_client[client] = self._resolver(view)
+            if before is not self._by_client.get(client):
+                self._view_changed(client)
+
+    def _view_changed(self, client: bytes | None) -> None:
+        for listener in self.view_listeners:
+            listener(client)
+
+    def basis(self, name: bytes, client: bytes) -> Basis:
+        """Only after ``set_views``."""
+        return self._by_client.get(client, self._default).basis(name)
 
     def answer_udp(self, query: bytes, client: bytes) -> bytes | Verdict:
         result = self._by_client.get(client, self._default).answer_udp(query)

@@ -90,6 +90,8 @@ class RedirectedQueries:
         self._upstream = upstream
         self._originals = OriginalServers(resolver)
         self._docker_relay = DockerRelay(self._enqueue)
+        self.remember: Callable[[IPv4Address, bytes], None] | None = None
+        """Called with the client and the query, if ``answers`` answers that over UDP and IPv4."""
         self.udp: UdpPort | None = None
         self.tcp: TcpPort | None = None
 
@@ -99,6 +101,7 @@ class RedirectedQueries:
         unverified = UNVERIFIED_PORTS.start
         self.udp = UdpPort(udp, self._answers, self._forward, unverified)
         self.tcp = TcpPort(tcp, self._answers, self._forward_over_tcp, unverified)
+        self.udp.on_answer = self._answered
         self.tcp.start()
         self.udp.start()
 
@@ -124,6 +127,10 @@ class RedirectedQueries:
             self.udp.close()
         self.udp = self.tcp = None
         await self._originals.stop()
+
+    def _answered(self, client: Address, query: bytes) -> None:
+        if self.remember is not None and isinstance(source := address_of(client), IPv4Address):
+            self.remember(source, query)
 
     def _forward(self, query: bytes, send: Send, client: Address) -> bytes | None:
         """Returns an immediate reply, if any. A later reply goes to ``send``."""
@@ -161,6 +168,8 @@ class RedirectedQueries:
         reply = await when_known(self._answers.answer_udp, query, client)
         if reply is Verdict.DROP:
             return
+        if isinstance(reply, bytes) and _rcode(reply) == dns.rcode.NOERROR:
+            self._answered(client, query)
         try:
             if reply is Verdict.FORWARD_PLAIN:  # ``nearest.NAME``, where NAME is on one of Docker's bridges
                 reply = await _ask_without_nearest(query, partial(self._ask_original, client=client))

@@ -100,6 +100,8 @@ class UdpPort:
         self._forward = forward
         self._remove_reader: Callable[[], None] | None = None
         self.queries = 0
+        self.on_answer: Callable[[Address, bytes], None] | None = None
+        """Called with the client and the query, before an immediate reply without an error is sent."""
 
     def start(self) -> None:
         """Read queries. May be called repeatedly."""
@@ -138,6 +140,8 @@ class UdpPort:
             reply = self._resolver.answer_udp(query, _packed(client[0]))
             is_deferred = client[1] >= self._deferred_from and len(query) >= HEADER
             if isinstance(reply, bytes) and not is_deferred:
+                if self.on_answer is not None and not reply[3] & 15:
+                    self.on_answer(client, query)
                 self._send(control, client, reply)
             elif is_deferred or reply is not Verdict.DROP:
                 has_forwarded = True

@@ -1,4 +1,4 @@
-"""The maps that control the traffic of each container: anti-spoofing, policy, quarantine, egress."""
+"""The maps that control the traffic of each container: anti-spoofing, policy, quarantine, egress, DNS."""
 
 from collections.abc import Callable
 from typing import Any
@@ -6,6 +6,7 @@ from typing import Any
 from tulle.host.bpf.map import Layout, Map
 from tulle.host.maps import connections
 from tulle.host.maps.anti_spoofing import GUARDED, GUARDS, OWNED, AntiSpoofingMaps, RuleState
+from tulle.host.maps.dns_cache import DNS_CACHE_MAPS, DnsCacheMaps
 from tulle.host.maps.egress import CLIENTS, GATEWAYS, STANDBY, EgressMaps
 from tulle.host.maps.policy import RULE_MAPS, PolicyMaps
 from tulle.host.maps.quarantine import QUARANTINE, AllowedPeers
@@ -14,6 +15,7 @@ from tulle.host.maps.veth_egress import NEEDS_EGRESS, VethEgress
 KEPT_BY_VETHS = {
     *(layout.name for layout in (GUARDS, GUARDED, OWNED, GATEWAYS, STANDBY, CLIENTS)),
     *RULE_MAPS,
+    *DNS_CACHE_MAPS,
     connections.TRACKED,
     connections.EXPIRY_QUEUE,
 }
@@ -32,6 +34,7 @@ class ContainerMaps:
         self.guard = AntiSpoofingMaps(open_map(GUARDS), open_map(GUARDED), open_map(OWNED))
         self.rules = PolicyMaps(open_map)
         self.egress = EgressMaps(open_map)
+        self.dns_cache = DnsCacheMaps(open_map)
         self.veth_egress = VethEgress(open_map(NEEDS_EGRESS), invalidate_flows)
         self._quarantine = open_map(QUARANTINE)
         self.quarantined: AllowedPeers = dict(self._quarantine.items())

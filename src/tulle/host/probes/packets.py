@@ -198,7 +198,9 @@ def look_up(server: str, name: str, seconds: float) -> list[str] | None:
     """The IPv4 addresses that a DNS server returns for a complete name; None if it does not answer."""
     from dns.query import udp_with_fallback  # takes long to import, and only traces need it
 
-    query = dns.message.make_query(name, dns.rdatatype.A, use_edns=0, payload=MAX_UDP_SIZE)
+    # Servers ignore an unknown EDNS flag (RFC 6891, 6.1.4), but the kernel's cache leaves such a query to the
+    # daemon. So a firewall that blocks the daemon is noticed.
+    query = dns.message.make_query(name, dns.rdatatype.A, use_edns=0, ednsflags=1, payload=MAX_UDP_SIZE)
     try:
         reply, _ = udp_with_fallback(query, server, seconds, ignore_unexpected=True, ignore_errors=True)
     except OSError, dns.exception.DNSException:

@@ -1,0 +1,190 @@
+"""Keeps the kernel's DNS cache (``host/bpf/dns_cache.h``) equal to the daemon's answers.
+
+The daemon remembers each address query that a container has sent, and stores the answer in the kernel. So the
+container resolves that name faster from then on, and even while the daemon restarts.
+
+A change of a record or view *invalidates* the answers that may depend on it (``names.visible.Basis``): they
+are deleted within the call that makes the change, and so before the daemon confirms it to anybody. A moment
+later they are *renewed*: computed and stored again. Queries in between reach the daemon.
+"""
+
+import asyncio
+import logging
+import math
+import time
+from collections import defaultdict
+from collections.abc import Callable, Iterable
+from ipaddress import IPv4Address
+
+from tulle.host.concurrency.checks import Check
+from tulle.host.dns.redirects import Locate
+from tulle.host.maps.dns_cache import MAX_ANSWERS, CacheKey, DnsCacheMaps
+from tulle.names.nameserver import Nameserver
+from tulle.names.network_answers import NetworkAnswers
+from tulle.names.question import AAAA, A, parse_usual
+from tulle.names.resolver import Verdict
+from tulle.names.visible import Basis, leading_labels
+from tulle.networks.endpoints import Change
+
+log = logging.getLogger(__name__)
+
+HEARTBEAT_INTERVAL = 5.0
+"""Seconds; a quarter of ``ANSWER_LIFETIME`` in ``dns_cache.h``."""
+RENEWAL_DELAY = 0.05
+"""Seconds for which a renewal waits for further changes. A crash meanwhile leaves those answers out."""
+RETRY_DELAY = 1.0
+"""Seconds until another renewal, if a new daemon cannot answer a question yet."""
+IDLE_SECONDS, EVICTION_PAUSE = 60, 10.0
+"""A full cache evicts the answers that were unused for so long. That reads the whole map, hence the pause."""
+_RENEWALS_PER_TURN = 50
+"""So many take about 2 ms. Then the event loop does other work."""
+
+
+class KernelCache:
+    """``maps`` returns the current maps, which change if the VXLAN device is recreated. ``locate`` finds the
+    endpoint with a source address. The caller runs the checks ``renewal`` and ``heartbeat`` after ``start``.
+    """
+
+    def __init__(
+        self, maps: Callable[[], DnsCacheMaps], answers: NetworkAnswers, names: Nameserver, locate: Locate
+    ) -> None:
+        self._maps, self._answers, self._names, self._locate = maps, answers, names, locate
+        self._known: dict[CacheKey, Basis] = {}
+        """All remembered questions, even those whose names have no address at the moment."""
+        self._by_label = defaultdict[bytes, set[CacheKey]](set)
+        self._by_client = defaultdict[bytes, set[CacheKey]](set)
+        self._stored: set[CacheKey] = set()  # those in the kernel
+        self._outdated: set[CacheKey] = set()  # those that wait for their renewal
+        self._evicted_at = -math.inf
+        self.renewal = Check("the kernel's DNS cache", self._renew_outdated, debounce=RENEWAL_DELAY)
+        self.heartbeat = Check(
+            "the heartbeat of the kernel's DNS cache", lambda: maps().send_heartbeat(), HEARTBEAT_INTERVAL
+        )
+
+    def start(self) -> None:
+        """Replace the previous daemon's answers. Call it when the views are known, and before features start:
+        they confirm changes to other hosts."""
+        self._names.directory.watchers.append(self)
+        self._answers.view_listeners.append(self._view_changed)
+        self._stored.update(self._maps().idle_seconds())
+        for key in list(self._stored):
+            self._renew(key)
+        self._maps().send_heartbeat()
+
+    def stop(self) -> None:
+        """Leave complete answers to the next daemon. Later changes still invalidate them."""
+        if self not in self._names.directory.watchers:  # not started
+            return
+        for key in list(self._outdated):
+            self._renew(key)
+        self._maps().send_heartbeat()
+
+    def remember(self, client: IPv4Address, query: bytes) -> None:
+        """The daemon has answered this query without an error."""
+        question, endpoint = parse_usual(query), self._locate(client)
+        if question is None or question.rtype not in (A, AAAA) or endpoint is None:
+            return
+        key = CacheKey(endpoint.index, client.packed, question.name, question.rtype)
+        if key in self._outdated or (key not in self._known and self._make_room()):
+            self._renew(key)
+
+    # -- invalidation
+
+    def records_changed(self, address: int, names: Iterable[bytes]) -> None:
+        labels = {label for name in names for label in leading_labels(name)} if self._known else ()
+        if keys := [key for label in labels for key in self._by_label.get(label, ())]:
+            changed = IPv4Address(address)
+            self._invalidate(key for key in keys if self._known[key].reaches(changed))
+
+    def ipv6_changed(self) -> None:
+        has_ipv6 = self._names.has_ipv6
+        of_ipv6 = ((key, basis) for key, basis in self._known.items() if key.rtype == AAAA)
+        self._invalidate(
+            key for key, basis in of_ipv6 if basis.with_ipv6 != tuple(filter(has_ipv6, basis.addresses))
+        )
+
+    def preference_changed(self) -> None:
+        self._invalidate(self._known)
+
+    def _view_changed(self, client: bytes | None) -> None:
+        self._invalidate(self._known if client is None else self._by_client.get(client, ()))
+
+    def endpoint_changed(self, change: Change) -> None:
+        """No answer outlives its veth, or its client's address. The renewal forgets such questions."""
+        before, after = change.before, change.after
+        if before is None or (after and (after.index, after.addresses) == (before.index, before.addresses)):
+            return
+        for address in before.addresses:
+            self._view_changed(address.ip.packed)
+
+    def _invalidate(self, keys: Iterable[CacheKey]) -> None:
+        if fresh := set(keys) - self._outdated:
+            self._outdated |= fresh
+            self.renewal.request()
+            for key in fresh:
+                self._delete(key)
+
+    def _delete(self, key: CacheKey) -> None:
+        if key in self._stored:
+            self._maps().delete(key)
+            self._stored.remove(key)
+
+    # -- renewal
+
+    async def _renew_outdated(self) -> float | None:
+        for number, key in enumerate(list(self._outdated), 1):
+            if key in self._outdated:
+                self._renew(key)
+            if number % _RENEWALS_PER_TURN == 0:
+                await asyncio.sleep(0)
+        return RETRY_DELAY if self._outdated else None
+
+    def _renew(self, key: CacheKey) -> None:
+        """Store the current answer to a question, or delete the old answer if the kernel cannot give it."""
+        self._forget(key)
+        endpoint = self._locate(IPv4Address(key.client))
+        if endpoint is None or endpoint.index != key.ifindex:
+            self._delete(key)
+            return
+        basis = self._known[key] = self._answers.basis(key.name, key.client)
+        self._by_client[key.client].add(key)
+        for label in basis.labels:
+            self._by_label[label].add(key)
+        reply = self._answers.answer_udp(key.query, key.client)
+        if reply is Verdict.WAIT:
+            self._outdated.add(key)
+        if not (isinstance(reply, bytes) and basis.is_repeatable and self._store(key, reply, basis)):
+            self._delete(key)
+
+    def _store(self, key: CacheKey, reply: bytes, basis: Basis) -> bool:
+        try:
+            if not self._maps().store(key, reply, basis.addresses):
+                return False
+        except OSError as error:  # the kernel has no memory; the daemon answers instead
+            log.debug("a DNS answer cannot be cached in the kernel: %s", error)
+            return False
+        self._stored.add(key)
+        return True
+
+    def _forget(self, key: CacheKey) -> None:
+        """Remove a question from the indexes. The caller replaces or deletes its answer."""
+        self._outdated.discard(key)
+        if (basis := self._known.pop(key, None)) is not None:
+            _discard(self._by_client, key.client, key)
+            for label in basis.labels:
+                _discard(self._by_label, label, key)
+
+    def _make_room(self) -> bool:
+        """Whether another question fits. Answers that are in use are never evicted."""
+        if len(self._known) >= MAX_ANSWERS and time.monotonic() >= self._evicted_at + EVICTION_PAUSE:
+            self._evicted_at, idle = time.monotonic(), self._maps().idle_seconds()
+            for key in [key for key in self._known if idle.get(key, IDLE_SECONDS) >= IDLE_SECONDS]:
+                self._forget(key)
+                self._delete(key)
+        return len(self._known) < MAX_ANSWERS
+
+
+def _discard(index: dict[bytes, set[CacheKey]], term: bytes, key: CacheKey) -> None:
+    index[term].discard(key)
+    if not index[term]:
+        del index[term]
