@@ -99,14 +99,15 @@ The WAN wire is between the client's host and the relay.
 ## DNS
 
 A Docker container sends queries over UDP, on a tulle network and on a user-defined bridge: 50 concurrently
-for the rate, and one at a time for the latency. Each case repeats one name.
+for the rate, and one at a time for the latency. The client has resolved each name before. The CPU time is
+that of the client and the servers together.
 
 {dns}
 ## Compose
 
 A project of web servers, of which every fourth has `ports:`, runs on the second host of an encrypted cluster.
 The rival is Docker's bridge. "Recreate" is `up --force-recreate`. A restart of the daemon lasts from the stop
-signal until a container resolves a name of the other host.
+signal until the new daemon answers a query for a name of the other host.
 
 {compose}
 ## `docker run`
@@ -121,8 +122,8 @@ of hosts, and the containers on each. **All daemons share the machine's cores**,
 hosts is slower here than among hosts of their own.
 
 These commands run on the second host, which has Docker. A bold listing is slower than `docker ps`. The lists
-of networks, projects, gateways and VPN clients are empty. A restart lasts from the stop signal until a
-container resolves a name of another host.
+of networks, projects, gateways and VPN clients are empty. A restart lasts from the stop signal until the new
+daemon answers a query for a name of another host.
 
 {commands}
 Their HTTP routes take these times, on the daemon's socket:

@@ -20,7 +20,7 @@ PARTS = {
     "one_host": 7,
     "applications": 8,
     "published": 5,
-    "dns_in_containers": 4,
+    "dns_in_containers": 8,
     "failover": 10,
     "cluster": 18,
     "compose": 30,

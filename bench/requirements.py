@@ -18,18 +18,20 @@ NOISE = 0.03
 """The largest difference between two paths of one run that counts as noise."""
 FAILURES = "power", "udp"
 """The events that must cause a failover. No other may."""
-MAX_RESTART = 1.0
-"""Seconds in which containers cannot resolve names while their host's daemon restarts."""
-NO_LISTINGS = "status", "trace"
-"""The commands that need not be as fast as ``docker ps``."""
+RATE, LATENCY, CPU = "queries/s", "latency, us", "cpu, us"
+MANY_NAMES, BESIDE_STARTS = "many names", "beside starts"
+"""Measures and cases of ``dns_in_containers``."""
+_FROM_THE_KERNEL = MANY_NAMES, BESIDE_STARTS, "glibc", "musl"
+MIN_DNS_RATE, MAX_DNS_TIME = 2.0, 0.5
+"""Ratios to Docker's resolver that the daemon does not reach without the kernel's cache."""
 _FAILOVER_SECONDS = {"failover": FAILOVER, "wan_failover": WAN_FAILOVER}
 
 
 def missed(part: str, runs: Sequence[Any]) -> Iterator[str]:
     """One line for each requirement that these runs do not meet."""
     yield from _regressions(part, runs)
-    if part == "commands":
-        yield from _slow_commands(runs)
+    if part == "dns_in_containers":
+        yield from _slow_names(runs)
     for run in runs:
         yield from _missed_in_run(part, run)
 
@@ -45,19 +47,14 @@ def _regressions(part: str, runs: Sequence[Any]) -> Iterator[str]:
                 )
 
 
-def _slow_commands(runs: Sequence[Any]) -> Iterator[str]:
+def _slow_names(runs: Sequence[Any]) -> Iterator[str]:
     """The median of the runs decides."""
-    for size in merge(runs):
-        case = f"commands, {size['hosts']} hosts with {size['containers']} containers each"
-        if size["restart_s"].median > MAX_RESTART:
-            yield f"{case}: a restart takes {size['restart_s']:.2f} s, limit {MAX_RESTART} s"
-        slow = [
-            f"{command} ({found['ratio']:.2f} times)"
-            for command, found in size["commands"].items()
-            if command not in NO_LISTINGS and round(found["ratio"].median - 1, 2) > NOISE
-        ]
-        if slow:
-            yield f"{case}: slower than `docker ps`: {', '.join(slow)}"
+    for row in merge(runs)["rows"]:
+        ratio, is_rate = row["ratio"], row["measure"] == RATE
+        is_missed = ratio.median < MIN_DNS_RATE if is_rate else ratio.median > MAX_DNS_TIME
+        if is_missed and row["case"] in _FROM_THE_KERNEL:
+            limit, case = MIN_DNS_RATE if is_rate else MAX_DNS_TIME, f"{row['case']}, {row['measure']}"
+            yield f"dns_in_containers, {case}: {ratio:.2f} of Docker's, limit {limit}"
 
 
 def _missed_in_run(part: str, run: Any) -> Iterator[str]:
@@ -77,6 +74,8 @@ def _missed_in_run(part: str, run: Any) -> Iterator[str]:
                     yield f"{part}, {situation}: {counts['tried'] - counts['succeeded']} failures of {system}"
                 if must_succeed and (broken := counts.get("running", 0) - counts.get("intact", 0)):
                     yield f"{part}, {situation}: {broken} containers of {system} are broken afterwards"
+    if part == "dns_in_containers" and (lost := run.get("restart", {}).get("lost")):
+        yield f"{part}: a restart of the daemon loses {lost} lookups"
     if part == "bare_wire" and (
         run["headroom_megabits"] < 3 * WAN.megabits or run["round_trip_ms"] > 1.05 * WAN.round_trip_ms
     ):

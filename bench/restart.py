@@ -1,4 +1,4 @@
-"""How long a Docker container cannot resolve names while its host's daemon restarts."""
+"""How long a Docker container cannot resolve new names while its host's daemon restarts."""
 
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -36,7 +36,8 @@ def _wait_for_answer(pid: int, name: str) -> float:
     """Returns when it came. The calling thread stays in the network namespace of the process."""
     with open(f"/proc/{pid}/ns/net", "rb") as netns:
         namespace.enter(netns.fileno())
-    query, deadline = dns.message.make_query(name, "A"), time.monotonic() + 60
+    # The kernel's cache leaves a query with an unknown EDNS flag to the daemon.
+    query, deadline = dns.message.make_query(name, "A", ednsflags=1), time.monotonic() + 60
     while time.monotonic() < deadline:
         with suppress(dns.exception.Timeout, OSError):
             if dns.query.udp(query, _DOCKER_DNS, timeout=5 * LOOKUP_PAUSE).answer:

@@ -4,7 +4,7 @@ import statistics
 from collections.abc import Iterator, Mapping
 from typing import Any, NamedTuple
 
-from bench.requirements import FAILURES, NO_LISTINGS, NOISE
+from bench.requirements import BESIDE_STARTS, CPU, FAILURES, LATENCY, MANY_NAMES, NOISE, RATE
 from bench.results import NO_PARTITION, Figures
 from bench.spread import Spread
 
@@ -31,7 +31,16 @@ _APPLICATIONS = {
     "nginx": "nginx",
     "nginx_connections": "nginx, new connections",
 }
-_DNS_CASES = {"a container's name": "Container names", "an external name": "External names"}
+_DNS_CASES = {
+    "a container's name": "Container names",
+    MANY_NAMES: "200 container names",
+    BESIDE_STARTS: "The same, while a container starts every second",
+    "glibc": "`getaddrinfo` of glibc",
+    "musl": "`getaddrinfo` of musl",
+    "an external name": "External names",
+}
+_NO_LISTINGS = "status", "trace"
+"""The commands that are not compared with ``docker ps``."""
 _COMPOSE_RIVALS = {"against_plugin": "a minimal plugin", "against_previous": "the previous release"}
 _INSTALLATION = {
     "init": "`init`",
@@ -126,12 +135,17 @@ def host_traffic(figures: Figures) -> Iterator[Row]:
 def dns(figures: Figures) -> Iterator[Row]:
     if result := figures.get("dns_in_containers"):
         for name, case in _DNS_CASES.items():
-            measured = _dns_measures(result, name)
-            rate, latency = measured["queries/s"], measured["latency, us"]
-            yield Row(case, {"Queries": _rate(rate, 1, "/s"), "Latency": _duration(latency, 1, " µs")})
+            if measured := _dns_measures(result, name):
+                cells = {"Queries": _rate(measured[RATE], 1, "/s") if RATE in measured else "-"}
+                for title, measure in (("Latency", LATENCY), ("CPU time", CPU)):
+                    cells[title] = _duration(measured[measure], 1, " µs") if measure in measured else "-"
+                yield Row(case, cells)
         tulle, bridge = result["lost in a burst"]
         case = f"Failed queries in a burst of {result['burst']} to a server that takes a second"
         yield Row(case, {"tulle": f"{tulle}", "Bridge": f"{bridge}"})
+        if restart := result.get("restart"):
+            case = "Failed queries for known names while the daemon restarts"
+            yield Row(case, {"tulle": f"{restart['lost']}", "Bridge": "-"})
 
 
 def compose(figures: Figures) -> Iterator[Row]:
@@ -188,7 +202,7 @@ def _beside_docker(sizes: Mapping[str, Any], kind: str, rival: str) -> Iterator[
     cells = {title: _milliseconds(size[kind][names[0]]["rival"]) for title, size in sizes.items()}
     yield Row(f"Docker: `{rival}`", cells)
     for name in names:
-        is_listing = kind == "commands" and name not in NO_LISTINGS
+        is_listing = kind == "commands" and name not in _NO_LISTINGS
         cells = {}
         for title, size in sizes.items():
             found = size[kind][name]

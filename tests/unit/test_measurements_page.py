@@ -139,11 +139,22 @@ def test_compose_is_on_the_page_and_in_the_readme() -> None:
     assert "takes about 30 % longer" in with_headlines(f"{BEGIN}\n{END}", entries)
 
 
-def timed_commands(ratio: float, restart: float = 1.0) -> list[dict[str, object]]:
+def timed_commands(ratio: float) -> list[dict[str, object]]:
     """A run in which all commands and routes take ``ratio`` times as long as Docker's."""
     times = {"ratio": ratio, "tulle": 0.1 * ratio, "rival": 0.1}
     timed = {"commands": {"trace": times | {"ratio": 5}, "dns ls": times}, "routes": {"/report": times}}
-    return [{"hosts": 20, "containers": 5, "map_s": 0.5, "restart_s": restart} | timed]
+    return [{"hosts": 20, "containers": 5, "map_s": 0.5, "restart_s": 1.0} | timed]
+
+
+def timed_names(case: str, measure: str, ratio: float, lost: int = 0) -> dict[str, object]:
+    row = {"case": case, "measure": measure, "tulle": 100 * ratio, "bridge": 100, "ratio": ratio}
+    return {"rows": [row], "burst": 600, "lost in a burst": [0, 0], "restart": {"sent": 200, "lost": lost}}
+
+
+def test_a_resolver_library_is_shown_without_a_rate() -> None:
+    text = page({"dns_in_containers": entry(timed_names("musl", "cpu, us", 0.3))})
+    assert "| `getaddrinfo` of musl | - | - | 0.30× as long" in text
+    assert "while the daemon restarts | 0 | - |" in text
 
 
 def test_commands_are_shown_beside_docker_and_only_a_slower_listing_is_marked() -> None:
@@ -221,9 +232,11 @@ def test_only_the_text_between_the_markers_changes() -> None:
         ("failover", {"cut": {"dns": [0.05]}}, True),
         ("wan_failover", {"power": {"dns": [3.0]}}, False),
         ("wan_failover", {"power": {"dns": [3.1]}}, True),
-        ("commands", timed_commands(1.03), False),
-        ("commands", timed_commands(1.04), True),
-        ("commands", timed_commands(1, restart=1.01), True),
+        ("dns_in_containers", timed_names("many names", "queries/s", 2.0), False),
+        ("dns_in_containers", timed_names("many names", "queries/s", 1.9), True),
+        ("dns_in_containers", timed_names("glibc", "latency, us", 0.51), True),
+        ("dns_in_containers", timed_names("an external name", "latency, us", 1.0), False),
+        ("dns_in_containers", timed_names("musl", "cpu, us", 0.5, lost=1), True),
         ("bare_wire", {"headroom_megabits": 600, "round_trip_ms": 30.6}, False),
         ("bare_wire", {"headroom_megabits": 200, "round_trip_ms": 30.6}, True),
         ("bare_wire", {"headroom_megabits": 600, "round_trip_ms": 32}, True),

@@ -2,6 +2,7 @@
 
 import re
 import threading
+import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
@@ -11,13 +12,10 @@ import dns.message
 import pytest
 
 from e2e.releases import released_host
-from lab import Container, Host, Lab, wait_until
+from lab import Container, Host, Lab, Mode, wait_until
 from lab.wait import SLOWNESS
 from tulle.host.dns.container_resolvers import DOCKER_RESOLVER
 from tulle.host.probes.packets import look_up
-
-WITHOUT_CACHE = "3f88ec1f0"
-"""The release 0.16.0."""
 
 
 def client_on(host: Host, name: str = "client") -> Container:
@@ -53,6 +51,12 @@ def wait_cached(host: Host, client: Container, name: str, addresses: set[IPv4Add
     wait_until(is_hit, 60, "the kernel answers")
 
 
+def wait_for_last_announcement(host: Host) -> None:
+    """A host announces a new container twice. After each time, other kernels wait for a heartbeat."""
+    time.sleep(2.5)
+    host.report()  # its daemon has had its turn
+
+
 @contextmanager
 def asking(client: Container, name: str) -> Iterator[list[set[IPv4Address] | None]]:
     """Collects the answers to a query every 10 ms. No query is repeated."""
@@ -77,7 +81,8 @@ def test_the_kernel_repeats_an_answer_until_it_changes(lab: Lab) -> None:
     one, two = host.container("one"), host.container("two")
     first, second = (host.attach(web, "--hostname", "web").ip for web in (one, two))
     wait_cached(host, client, "web", {first, second})
-    assert counted(host, "misses") > 0
+    misses = counted(host, "misses")
+    wait_until(lambda: ask(client, "none.tulle.internal") == set() and counted(host, "misses") > misses)
     host.freeze()
     assert ask(client, "wEb") == {first, second}
     assert ask(other, "web", 0.5) is None, "this container has never asked"
@@ -102,9 +107,8 @@ def test_a_restart_loses_no_lookup(lab: Lab, end: str) -> None:
     client = client_on(one)
     address = two.attach(two.container("db"), "--hostname", "db").ip
     wait_until(lambda: one.knows("db"))
+    wait_for_last_announcement(two)
     with asking(client, "db") as answers:
-        # The other host repeats its announcement, after which the kernel waits for the next heartbeat.
-        wait_until(lambda: counted(one, "hits") > 700, 120, "some seconds have passed")
         wait_cached(one, client, "db", {address})
         for host in (two, one):
             host.attach(host.container("new"), "--hostname", "new")
@@ -115,19 +119,29 @@ def test_a_restart_loses_no_lookup(lab: Lab, end: str) -> None:
     assert all(answer == {address} for answer in answers)
 
 
+@pytest.mark.mode(Mode.KERNEL_PATH)  # the sleeve ends with the daemon, so no heir would be reachable
 def test_without_a_daemon_no_name_resolves_to_the_heir_of_its_address(lab: Lab) -> None:
     one, two = lab.cluster(2)
-    client, db = client_on(one), two.container("db")
-    inherited = two.attach(db, "--hostname", "db")
-    wait_cached(one, client, "db", {inherited.ip})
+    client, db, heir = client_on(one), two.container("db"), two.container("admin")
     own = one.attach(one.container("cache"), "--hostname", "cache").ip
-    wait_cached(one, client, "cache", {own})
-    one.kill()
-    two.tulle("container", "detach", db.reference)
-    heir = two.container("admin")
-    assert two.attach(heir, "--ip", inherited, "--hostname", "admin") == inherited
-    wait_until(lambda: ask(client, "db", 0.2) is None, what="the announcement has arrived")
-    assert ask(client, "cache") == {own}, "the answers have not simply expired"
+
+    def ends_before_all_answers_expire() -> bool:
+        inherited = two.attach(db, "--hostname", "db")
+        wait_for_last_announcement(two)
+        wait_cached(one, client, "db", {inherited.ip})
+        wait_cached(one, client, "cache", {own})
+        one.kill()
+        two.tulle("container", "detach", db.reference)
+        assert two.attach(heir, "--hostname", "admin", inherited) == inherited
+        wait_until(lambda: ask(client, "db", 0.2) != {inherited.ip}, 60, "the announcement has arrived")
+        if ask(client, "cache") == {own}:
+            return True
+        two.tulle("container", "detach", heir.reference)
+        one.relaunch()
+        lab.wait_connected([one, two])
+        return False
+
+    assert any(ends_before_all_answers_expire() for _ in range(3))
 
 
 def test_the_query_of_a_trace_reaches_the_daemon(lab: Lab) -> None:
@@ -142,8 +156,9 @@ def test_the_query_of_a_trace_reaches_the_daemon(lab: Lab) -> None:
     host.thaw()
 
 
-def test_an_upgrade_adds_the_cache_and_a_downgrade_leaves_no_answer(lab: Lab) -> None:
-    host = released_host(lab, WITHOUT_CACHE)
+@pytest.mark.long
+def test_an_upgrade_and_a_downgrade_leave_no_stale_answer(lab: Lab) -> None:
+    host = released_host(lab)
     host.launch()
     client, one, two = client_on(host), host.container("one"), host.container("two")
     first, second = (host.attach(web, "--hostname", "web").ip for web in (one, two))

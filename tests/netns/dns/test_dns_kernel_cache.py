@@ -90,6 +90,8 @@ class History:
         self._names.known_peers(self._present)
         self._names.absent.set_permanent(OTHERS)
         self._names.directory.has_ipv6 = self._with_ipv6.__contains__
+        for _ in range(30):
+            self._add()
 
     def change(self) -> None:
         rare = self._prefer, self._toggle_ipv6, self._set_view, self._set_all_views, self._lose_host
@@ -102,7 +104,8 @@ class History:
         rng = self._rng
         zone, subnet = rng.choice(list(SUBNETS.items()))
         address, origin = subnet[rng.randint(1, 3)], rng.choice((HERE, *OTHERS))
-        name = f"{rng.choice(('', '', '_unhealthy.'))}{rng.choice(LABELS)}{zone}.tulle.internal."
+        label = rng.choice(("web", rng.choice(LABELS)))  # so that one name has replicas on several hosts
+        name = f"{rng.choice(('', '', '_unhealthy.'))}{label}{zone}.tulle.internal."
         self._put(Key(name, origin, str(address), int(address)), 0)
 
     def _remove(self) -> None:
