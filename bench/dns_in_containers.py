@@ -168,7 +168,7 @@ def _compare_library(
     def look_up(client: _Container) -> tuple[float, float]:
         """The latency, and the CPU time of the client and the servers."""
         before = sum(map(cpu_time, servers))
-        command = "nsenter", "-t", client.name, "-nm", f"/resolvers/{library}", str(LOOKUPS), "near"
+        command = "nsenter", "-t", client.name, "-n", "-m", f"/resolvers/{library}", str(LOOKUPS), "near"
         latency, cpu = map(float, subprocess.check_output(command).split())
         return latency, cpu + (sum(map(cpu_time, servers)) - before) / LOOKUPS * 1e6
 

@@ -199,6 +199,19 @@ static __always_inline __u32 rotate(struct dns_answer *answer)
 	return first * answer->size;
 }
 
+/* Write the records in their next order. It is not inlined: Linux 5.10 forgets the bounds of a size that is spilled to the stack. */
+static __noinline long write_records(struct __sk_buff *skb, __u32 at, struct dns_answer *answer)
+{
+	__u64 first = rotate(answer), size = answer->count * answer->size;
+
+	barrier_var(first);
+	barrier_var(size);
+	if (first >= RECORD_BYTES || size > RECORD_BYTES)
+		return -1;
+	barrier_var(size);
+	return size < 2 ? 0 : bpf_skb_store_bytes(skb, at, answer->records + first, size, 0);
+}
+
 /* Replace the query's headers by those of a reply frame of this length. The reply has no UDP checksum. */
 static __always_inline long write_headers(struct __sk_buff *skb, struct dns_frame *frame, const struct dns_header *dns, __u32 length)
 {
@@ -242,8 +255,7 @@ static __noinline int answer_query(struct __sk_buff *skb)
 	struct edns_record edns = {};
 	struct dns_answer *answer;
 	struct dns_frame frame;
-	__u32 serial, length, end = read_query(skb, &frame, &key, &edns);
-	__u64 first, size;
+	__u32 serial, size, length, end = read_query(skb, &frame, &key, &edns);
 
 	answer = end ? bpf_map_lookup_elem(&dns_answers, &key) : NULL;
 	if (!answer)
@@ -252,16 +264,12 @@ static __noinline int answer_query(struct __sk_buff *skb)
 	serial = *(volatile __u32 *)&answer->serial;
 	if (!is_current(answer) || bpf_map_lookup_elem(&dns_answers, &key) != answer)
 		return miss();
-	first = rotate(answer) & (RECORD_BYTES - 1);
 	size = answer->count * answer->size;
-	barrier_var(size);
 	length = end + size + (frame.additionals ? sizeof(edns) : 0);
-	if (size > RECORD_BYTES || bpf_skb_change_tail(skb, length, 0))
+	if (bpf_skb_change_tail(skb, length, 0))
 		return miss();
 	edns = (struct edns_record){ 0, bpf_htons(EDNS), bpf_htons(EDNS_UDP_SIZE), 0, edns.flags, 0 };
-	barrier_var(size);
-	if (write_headers(skb, &frame, &answer->dns, length) ||
-	    (size > 1 && bpf_skb_store_bytes(skb, end, answer->records + first, size, 0)) ||
+	if (write_headers(skb, &frame, &answer->dns, length) || write_records(skb, end, answer) ||
 	    (frame.additionals && bpf_skb_store_bytes(skb, end + size, &edns, sizeof(edns), 0)) ||
 	    *(volatile __u32 *)&answer->serial != serial || bpf_skb_change_type(skb, PACKET_HOST))
 		return drop(DROP_SEND);
