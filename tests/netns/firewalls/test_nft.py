@@ -1,6 +1,5 @@
 """The kernel gets the same rules from tulle's encoder as from the `nft` command."""
 
-import json
 import socket
 from collections.abc import Callable
 from dataclasses import replace
@@ -22,6 +21,7 @@ from tulle.host.firewall.published_ports import ANY, Forward, cluster_table, rul
 from tulle.host.firewall.ruleset import Exposed, FirewallConfig, OtherHosts, Wanted, whole_table
 from tulle.host.netlink.own_interfaces import DEFAULT_RESOLVER
 from tulle.host.nftables import nft
+from tulle.host.nftables.commands import as_json
 from tulle.host.nftables.nfnetlink import NftSocket
 from tulle.host.nftables.owned_table import OwnedTable
 from tulle.resources.port_forms import Port
@@ -84,7 +84,7 @@ def test_the_rules_are_those_that_nft_makes(
     for space in (host, other):
         space.ip("link add tulle type bridge")
     host.inside(lambda: nft.apply_here(commands))
-    text = json.dumps({"nftables": commands}).replace(', "dynamic"', "")  # nft 1.0.6 only infers this flag
+    text = as_json(commands).replace(', "dynamic"', "")  # nft 1.0.6 only infers this flag
     other.run("nft", "--json", "--file", "-", text=text)
     listed = [space.run("nft", "list", "ruleset").stdout for space in (host, other)]
     assert listed[0] == listed[1]

@@ -4,12 +4,11 @@ The unit contains its rules and runs only `nft`, so it works while tulle is disa
 functions block, and raise OSError.
 """
 
-import json
 import shutil
 from collections.abc import Sequence
 from pathlib import Path
 
-from tulle.host.nftables import nft
+from tulle.host.nftables.commands import Command, as_json
 from tulle.host.state.atomic_files import replace_file
 from tulle.host.system.paths import path_exists
 
@@ -45,13 +44,12 @@ class BootRules:
     def is_installed(self) -> bool:
         return path_exists(self._link)
 
-    def install(self, commands: Sequence[nft.Command]) -> None:
+    def install(self, commands: Sequence[Command]) -> None:
         """Write and enable the unit, if this host has systemd and `nft`."""
         executable = shutil.which("nft")
         if executable is None or not self._systemd_runs.is_dir():
             return
-        rules = json.dumps({"nftables": commands})
-        text = _UNIT.format(subject=self._subject, nft=executable, rules=rules).encode()
+        text = _UNIT.format(subject=self._subject, nft=executable, rules=as_json(commands)).encode()
         if not path_exists(self._file) or self._file.read_bytes() != text:
             replace_file(self._file, text, 0o644)
         if not self._link.is_symlink():

@@ -1,6 +1,7 @@
 """Reads and changes nftables through netlink, without the ``nft`` command. It knows none of tulle's rules.
 
-Rules are data (``expressions``), which ``encoder`` translates for the kernel. ``nft`` applies commands in one
-transaction of ``nfnetlink``, and ``early_exit`` rearranges base chains for speed. ``owned_table`` keeps a
+Changes (``commands``) and rules (``expressions``) are data, which ``command_encoder``, ``set_elements`` and
+``encoder`` translate for the kernel. Other packages use ``nft``, which builds commands and applies them in
+one transaction of ``nfnetlink``. ``early_exit`` rearranges base chains for speed. ``owned_table`` keeps a
 table as tulle wrote it.
 """

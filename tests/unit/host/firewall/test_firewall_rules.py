@@ -1,3 +1,4 @@
+import json
 from dataclasses import replace
 from ipaddress import IPv4Address, IPv4Interface
 from typing import Any
@@ -5,12 +6,14 @@ from typing import Any
 import pytest
 
 from tulle.host.firewall.ruleset import Exposed, FirewallConfig, OtherHosts, Wanted, all_rules, whole_table
+from tulle.host.nftables.commands import Command, as_json
 
 CONFIG = FirewallConfig("tulle", closed_ports=(8080,), resolver=IPv4Address("169.254.53.53"))
 
 
-def added(commands: list[dict[str, Any]], kind: str) -> list[dict[str, Any]]:
-    return [command["add"][kind] for command in commands if kind in command.get("add", {})]
+def added(commands: list[Command], kind: str) -> list[dict[str, Any]]:
+    listed = json.loads(as_json(commands))["nftables"]
+    return [command["add"][kind] for command in listed if kind in command.get("add", {})]
 
 
 def comments(config: FirewallConfig, *exposed: Exposed) -> list[str]:
@@ -18,7 +21,7 @@ def comments(config: FirewallConfig, *exposed: Exposed) -> list[str]:
 
 
 def test_the_table_replaces_whatever_has_its_name() -> None:
-    verbs = [next(iter(command)) for command in whole_table(CONFIG, [], Wanted())[:3]]
+    verbs = [command.verb for command in whole_table(CONFIG, [], Wanted())[:3]]
     assert verbs == ["add", "delete", "add"]
 
 

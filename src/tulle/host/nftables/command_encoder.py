@@ -1,0 +1,172 @@
+"""Encodes nftables ``commands`` as netlink messages. ``encoder`` does that for the expressions of a rule."""
+
+import itertools
+import struct
+from collections.abc import Iterable, Iterator, Sequence
+from functools import lru_cache
+
+from tulle.host.netlink.netlink_socket import attribute
+from tulle.host.nftables import nfnetlink
+from tulle.host.nftables.commands import IPV4_PAIR, Chain, Command, Contents, Rule, Set, TableCommand
+from tulle.host.nftables.encoder import (
+    ETHER_TYPE,
+    IPV4,
+    IPV6,
+    LINK_NAME,
+    PORT,
+    Members,
+    Type,
+    encode_rule,
+    nested,
+    number,
+    text,
+)
+from tulle.host.nftables.expressions import Expression
+from tulle.host.nftables.nfnetlink import APPEND, CREATE, FAMILIES, NEWSET, NEWSETELEM, SET_NAME, Message
+from tulle.host.nftables.set_elements import encode_elements, milliseconds
+
+# Attribute numbers, as NFTA_* in linux/netfilter/nf_tables.h. ``nfnetlink`` has those that are also read.
+_SET_FLAGS, _SET_KEY_TYPE, _SET_KEY_LEN, _SET_DATA_TYPE, _SET_DATA_LEN = 3, 4, 5, 6, 7
+_SET_DESC, _SET_TIMEOUT, _SET_USERDATA = 9, 11, 13
+_SET_DESC_SIZE = 1
+_SET_ELEM_LIST_SET_ID = 4
+_SET_ELEM_DATA, _DATA_VALUE = 2, 1
+_LOOKUP_SET, _LOOKUP_SET_ID = 1, 4
+_CHAIN_TYPE = 7
+_HOOK_HOOKNUM, _HOOK_PRIORITY = 1, 2
+
+_EXCLUSIVE = 0x200
+_TABLE_VERBS = {
+    "add": (nfnetlink.NEWTABLE, CREATE),
+    "create": (nfnetlink.NEWTABLE, CREATE | _EXCLUSIVE),
+    "delete": (nfnetlink.DELTABLE, 0),
+}
+_HOOKS = {"prerouting": 0, "input": 1, "forward": 2, "output": 3, "postrouting": 4}
+_TYPES = {
+    "ipv4_addr": IPV4,
+    IPV4_PAIR: IPV4._replace(number=IPV4.number << 6 | IPV4.number, length=2 * IPV4.length),
+    "ipv6_addr": IPV6,
+    "ether_type": ETHER_TYPE,
+    "ifname": LINK_NAME,
+    "inet_service": PORT,
+}
+_FLAG_BITS = {"interval": 4, "timeout": 0x10, "dynamic": 0x20}
+_ANONYMOUS, _MAP = 3, 8
+"""Flags of sets. An anonymous set belongs to one rule, and its elements never change."""
+_ANONYMOUS_NAME = "__set%d"  # the kernel fills in a number
+_MAX_COMMENT_LENGTH = 127
+
+
+def encode(commands: Iterable[Command]) -> list[Message]:
+    """The messages for the commands of one transaction."""
+    messages: list[Message] = []
+    set_ids = itertools.count(1)
+    for command in commands:
+        if isinstance(command, TableCommand):
+            kind, flags = _TABLE_VERBS[command.verb]
+            name = text(nfnetlink.NAME, command.table)
+            messages.append(Message(kind, FAMILIES[command.family], name, flags))
+        else:
+            messages += _ContentsEncoder(command, set_ids).encode()
+    return messages
+
+
+def encode_accept(family: str, comment: str, expressions: Sequence[Expression]) -> bytes:
+    """The attributes of a rule without its table and chain. It cannot use anonymous sets."""
+
+    def refuse(_members: Members) -> bytes:
+        raise ValueError("a set belongs to a table")
+
+    return _rule_content(comment, encode_rule(family, expressions, refuse))
+
+
+class _ContentsEncoder:
+    """Encodes the objects of one table. ``set_ids`` identify the new sets within the transaction."""
+
+    def __init__(self, contents: Contents, set_ids: Iterator[int]) -> None:
+        self._contents, self._set_ids = contents, set_ids
+        self._family = FAMILIES[contents.family]
+        self._table = text(nfnetlink.TABLE, contents.table)
+        self._messages: list[Message] = []
+
+    def encode(self) -> list[Message]:
+        for counter in self._contents.counters:
+            self._add_counter(counter)
+        for nft_set in self._contents.sets:
+            self._add_set(nft_set)
+        for chain in self._contents.chains:
+            self._add_chain(chain)
+        for rule in self._contents.rules:
+            self._add_rule(rule)
+        return self._messages
+
+    def _add(self, kind: int, body: bytes, flags: int = CREATE) -> None:
+        self._messages.append(Message(kind, self._family, self._table + body, flags))
+
+    def _add_counter(self, name: str) -> None:
+        body = text(nfnetlink.OBJECT_NAME, name) + number(nfnetlink.OBJECT_TYPE, nfnetlink.COUNTER_OBJECT)
+        self._add(nfnetlink.NEWOBJ, body + nested(nfnetlink.OBJECT_DATA, b""))
+
+    def _add_set(self, nft_set: Set) -> None:
+        kind, options = _TYPES[nft_set.kind], nft_set.options
+        flags = sum({_FLAG_BITS[flag] for flag in options.get("flags", ())})
+        body = _set_attributes(kind, flags, next(self._set_ids), options.get("size", 0))
+        if "timeout" in options:
+            body += attribute(_SET_TIMEOUT, milliseconds(options["timeout"]))
+        self._add(NEWSET, text(SET_NAME, nft_set.name) + body)
+        the_set = nfnetlink.named_set(self._contents.table, nft_set.name)
+        elements = encode_elements(nft_set, kind)
+        self._messages += nfnetlink.change_elements(NEWSETELEM, self._family, the_set, elements)
+
+    def _add_chain(self, chain: Chain) -> None:
+        body = text(nfnetlink.CHAIN_NAME, chain.name)
+        if chain.hook:
+            priority = chain.priority & 0xFFFFFFFF  # it may be negative
+            hook = number(_HOOK_HOOKNUM, _HOOKS[chain.hook]) + number(_HOOK_PRIORITY, priority)
+            body += nested(nfnetlink.CHAIN_HOOK, hook) + text(_CHAIN_TYPE, chain.kind)
+        self._add(nfnetlink.NEWCHAIN, body)
+
+    def _add_rule(self, rule: Rule) -> None:
+        chain, comment, expressions = rule
+        encoded = encode_rule(self._contents.family, expressions, self._add_anonymous_set)
+        body = text(nfnetlink.RULE_CHAIN, chain) + _rule_content(comment, encoded)
+        self._add(nfnetlink.NEWRULE, body, CREATE | APPEND)
+
+    def _add_anonymous_set(self, members: Members) -> bytes:
+        """Add a set or map for the next rule. Returns the attributes with which the rule refers to it."""
+        ident, name = next(self._set_ids), text(SET_NAME, _ANONYMOUS_NAME)
+        value_kind, elements = members.value_kind, map(_key, members.keys)
+        flags = _ANONYMOUS if value_kind is None else _ANONYMOUS | _MAP
+        body = _set_attributes(members.kind, flags, ident, len(members.keys))
+        if value_kind is not None:
+            body += number(_SET_DATA_TYPE, value_kind.number) + number(_SET_DATA_LEN, value_kind.length)
+            elements = map(bytes.__add__, elements, map(_value, members.values), strict=True)
+        self._add(NEWSET, name + body)
+        the_set = self._table + name + number(_SET_ELEM_LIST_SET_ID, ident)
+        self._messages += nfnetlink.change_elements(NEWSETELEM, self._family, the_set, elements)
+        return text(_LOOKUP_SET, _ANONYMOUS_NAME) + number(_LOOKUP_SET_ID, ident)
+
+
+def _set_attributes(kind: Type, flags: int, ident: int, size: int) -> bytes:
+    """What all sets have. The user data tells `nft list` the byte order of the elements."""
+    body = number(_SET_FLAGS, flags) + number(_SET_KEY_TYPE, kind.number) + number(_SET_KEY_LEN, kind.length)
+    if size:
+        body += nested(_SET_DESC, number(_SET_DESC_SIZE, size))
+    byte_order = struct.pack("=BBI", 0, 4, 1 if kind.host_order else 2)  # type, length, value
+    return body + number(nfnetlink.SET_ID, ident) + attribute(_SET_USERDATA, byte_order)
+
+
+@lru_cache(4096)  # the maps of published ports have the same keys
+def _key(key: bytes) -> bytes:
+    return nfnetlink.element(key)
+
+
+@lru_cache(256)  # and each has few values
+def _value(value: bytes) -> bytes:
+    return nested(_SET_ELEM_DATA, attribute(_DATA_VALUE, value))
+
+
+def _rule_content(comment: str, expressions: bytes) -> bytes:
+    content = comment.encode()[:_MAX_COMMENT_LENGTH] + b"\0"
+    userdata = attribute(nfnetlink.RULE_USERDATA, bytes([0, len(content)]) + content) if comment else b""
+    return nested(nfnetlink.RULE_EXPRESSIONS, expressions) + userdata

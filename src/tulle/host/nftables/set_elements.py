@@ -1,0 +1,79 @@
+"""Encodes the elements of named sets for the kernel, and decodes the elements that the kernel lists."""
+
+from collections.abc import Iterable
+from ipaddress import IPv4Address, IPv4Network, IPv6Network, ip_address, ip_network, summarize_address_range
+from itertools import pairwise
+from typing import Any
+
+from tulle.host.netlink.netlink_socket import attribute
+from tulle.host.netlink.notifications import attributes
+from tulle.host.nftables.commands import Set
+from tulle.host.nftables.encoder import Type, number
+from tulle.host.nftables.expressions import Expression
+from tulle.host.nftables.nfnetlink import element, key_of
+
+_FLAGS, _TIMEOUT, _EXPIRATION, _USERDATA = 3, 4, 5, 6  # NFTA_SET_ELEM_* in linux/netfilter/nf_tables.h
+_ENDS = number(_FLAGS, 1)
+"""This element is the first value behind an interval."""
+_OPEN = attribute(_USERDATA, bytes.fromhex("010401000000"))
+"""For nft: this interval contains all higher values."""
+
+
+def encode_elements(nft_set: Set, kind: Type) -> list[bytes]:
+    """The elements of a set whose keys have this type."""
+    if "interval" in nft_set.options.get("flags", ()):
+        prefixes = (member["prefix"] for member in nft_set.elements)
+        return _intervals(ip_network((prefix["addr"], prefix["len"])) for prefix in prefixes)
+    if "timeout" in nft_set.options:
+        return [_expiring(member, kind, nft_set.options["timeout"]) for member in nft_set.elements]
+    return [element(kind.encode(member, kind.length)) for member in nft_set.elements]
+
+
+def milliseconds(seconds: int) -> bytes:
+    """A timeout in the kernel's format."""
+    return (seconds * 1000).to_bytes(8, "big")
+
+
+def _expiring(member: Any, kind: Type, default_timeout: int) -> bytes:
+    """``member`` is a plain value, or the result of ``expiring_address``."""
+    described = member["elem"] if isinstance(member, dict) else {"val": member}
+    timeout = milliseconds(described.get("timeout", default_timeout))
+    return element(kind.encode(described["val"], kind.length)) + attribute(_TIMEOUT, timeout)
+
+
+def _intervals(networks: Iterable[IPv4Network | IPv6Network]) -> list[bytes]:
+    """Disjoint networks as set elements: one at each first address, and one with ``_ENDS`` after each last
+    address. If two elements have the same value, the kernel expects the end first."""
+    members, first = [], True
+    for network in sorted(networks, key=lambda subnet: int(subnet.network_address)):
+        start, end = int(network.network_address), int(network.broadcast_address) + 1
+        size = network.max_prefixlen // 8
+        if first and start:
+            members.append(element(bytes(size)) + _ENDS)
+        first = False
+        is_open = end == 1 << network.max_prefixlen
+        members.append(element(network.network_address.packed) + (_OPEN if is_open else b""))
+        if not is_open:
+            members.append(element(end.to_bytes(size, "big")) + _ENDS)
+    return members
+
+
+def limit_of(member: bytes) -> tuple[int, bool]:
+    """The value of a set element, and False if that element only marks the end of an interval."""
+    return int.from_bytes(key_of(member), "big"), _FLAGS not in dict(attributes(member))
+
+
+def expiring_address(member: bytes) -> Expression:
+    """The kernel's element of a set with a timeout, for a new set in which it expires at the same time."""
+    remaining_ms = int.from_bytes(dict(attributes(member)).get(_EXPIRATION, b""))
+    return {"elem": {"val": str(ip_address(key_of(member))), "timeout": remaining_ms // 1000 + 1}}
+
+
+def parse_networks(members: Iterable[bytes]) -> frozenset[IPv4Network]:
+    """The networks in the kernel's elements of an interval set."""
+    limits = sorted(map(limit_of, members))
+    found: list[IPv4Network] = []
+    for (start, begins), (end, _) in pairwise([*limits, (1 << 32, False)]):
+        if begins:
+            found += summarize_address_range(IPv4Address(start), IPv4Address(end - 1))
+    return frozenset(found)
