@@ -16,7 +16,6 @@ configured addresses begin at ``MIN_CONFIGURED_PREFERENCE``.
 
 from collections.abc import Mapping, Set
 
-from tulle.instant import Instant
 from tulle.mesh.config import MeshConfig
 from tulle.mesh.dialing.address_book import AddressBook
 from tulle.mesh.dialing.configured_targets import (
@@ -26,6 +25,7 @@ from tulle.mesh.dialing.configured_targets import (
 )
 from tulle.mesh.dialing.link_plan import LinkPlan, Need
 from tulle.mesh.dialing.target import DialTarget
+from tulle.mesh.dialing.target_states import TargetStates
 from tulle.mesh.links.connection import Link
 from tulle.mesh.links.table import LinkTable
 from tulle.mesh.load import Load
@@ -37,11 +37,12 @@ from tulle.mesh.views import DialFailure
 
 
 class TargetTable:
-    """The ``connector`` adds and removes the targets in ``by_address``, and dials the ``waiting_targets``."""
+    """Queries over the targets of ``TargetStates``. The ``connector`` dials the ``waiting_targets``."""
 
     def __init__(
         self,
         config: MeshConfig,
+        states: TargetStates,
         configured: ConfiguredTargets,
         book: AddressBook,
         plan: LinkPlan,
@@ -56,7 +57,8 @@ class TargetTable:
         self._topology = topology
         self._links = links
         self._load = load
-        self.by_address: dict[Address, DialTarget] = {}
+        self._states = states
+        self.by_address = states.by_address
         self.alternatives: Set[Address] = frozenset()
         """Further addresses of configured hosts. Any peer is accepted there, but they are not preferred."""
         self.private_elsewhere: Set[str] = frozenset()  # the IP addresses that are private to other sites
@@ -109,12 +111,6 @@ class TargetTable:
         others = (self.by_address[address] for address in self.other_family_addresses(target.address))
         usable = (other for other in others if not (other.gave_up or self.is_out_of_reach(other)))
         return [other for other in usable if other.link is None and other.failure is not DialFailure.HUNG]
-
-    def restore_ipv4_head_start(self, peer: PeerName | None) -> None:
-        """The link to this peer has ended. A target whose host is unknown may be that peer too."""
-        for target in self.by_address.values():
-            if target.peer in (peer, None):
-                target.yielded_at = None
 
     def is_out_of_reach(self, target: DialTarget) -> bool:
         ip = target.address[0]
@@ -212,8 +208,7 @@ class TargetTable:
         targets = [self.by_address[address] for address in self._configured.addresses()]
         if unidentified := [target for target in targets if target.peer not in present]:
             owners = self._book.owners(absent) | self._book.owners(present - {self._config.name})
-            for target in unidentified:
-                target.peer = owners.get(target.address, target.peer)
+            self._states.identify(owners, unidentified)
         self._configured_peers = {target.peer for target in targets}
 
     def waiting_targets(self) -> tuple[list[DialTarget], list[DialTarget]]:
@@ -235,14 +230,6 @@ class TargetTable:
         dialling = [target for target in self.by_address.values() if target.busy and target.link is None]
         in_progress = sum(self.need(target) is Need.LINK for target in dialling)
         return max(0, self._config.conn_limit - len(self._links.up) - in_progress)
-
-    def retry_now(self, address: Address, now: Instant) -> None:
-        """Forget earlier failures at this address."""
-        target = self.by_address.get(address)
-        if target is not None and not target.busy:
-            fresh = self.by_address[address] = DialTarget(address, now.mono, target.expected_peer)
-            fresh.peer, fresh.eager_until = target.peer, target.eager_until
-            fresh.has_accepted = target.has_accepted
 
     def keep_link_preference(self, address: Address, seen: Mapping[PeerName, int]) -> None:
         """Give a configured address the preference of the link that uses it, so that repeating a command does

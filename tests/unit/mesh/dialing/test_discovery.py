@@ -6,8 +6,8 @@ from mesh.builders import edge, names, summary
 from mesh.stage import Stage
 from tulle.mesh.config import MeshConfig
 from tulle.mesh.dialing.address_book import MAX_PER_SOURCE, AddressBook
-from tulle.mesh.dialing.connector import MAX_DISCOVERED_TARGETS
 from tulle.mesh.dialing.discovery import Discovery
+from tulle.mesh.dialing.wanted_targets import MAX_DISCOVERED_TARGETS
 from tulle.mesh.mesh_events import HostAddresses
 from tulle.mesh.topology.topology import Topology
 

@@ -1,0 +1,194 @@
+"""Owns the ``DialTarget`` of each address, and updates it when a dial or a connection starts or ends.
+
+The ``connector`` reports these events, and the handshake records its own result in the target. The other
+modules only read targets.
+"""
+
+import math
+from collections.abc import Callable, Iterable, Mapping, Set
+from random import Random
+
+from tulle.instant import Instant
+from tulle.mesh.dialing.target import DialTarget
+from tulle.mesh.links.connection import Link
+from tulle.mesh.mesh_events import Address, Dial, MeshEvent, Planned
+from tulle.mesh.outages import ABSENCE
+from tulle.mesh.peername import PeerName
+from tulle.mesh.views import DialFailure
+
+IPV4_HEAD_START_SECONDS = 0.05
+"""If a host has addresses of both families, IPv6 is used only if it is faster by this time: its packets have
+larger headers, for which the default MTU leaves no room, and fewer networks let them through.
+"""
+
+_DIRECT_PATH_DELAY_SECONDS = 240.0
+"""Additional retry interval for peers that container frames already reach directly."""
+
+
+class TargetStates:
+    """All targets, and their transitions. Starting a dial emits ``Dial``."""
+
+    def __init__(self, rng: Random, emit: Callable[[MeshEvent], None]) -> None:
+        self._rng = rng
+        self._emit = emit
+        self._targets: dict[Address, DialTarget] = {}
+        self.by_address: Mapping[Address, DialTarget] = self._targets
+        self._reachable_directly: frozenset[PeerName] = frozenset()  # frames reach these without a link
+        self._last_errors: dict[PeerName, tuple[str, DialFailure]] = {}
+        """Why the last inbound link of each peer ended. New targets of that peer show it as their error."""
+
+    # -- which targets exist, and who is there
+
+    def remove_unwanted(self, wanted: Mapping[Address, PeerName | None]) -> None:
+        """Remove the idle targets that ``wanted_targets`` lacks, or has for another host."""
+        for address, target in list(self._targets.items()):
+            if target.busy:
+                continue
+            if target.expected_peer is None and target.peer == wanted.get(address):
+                target.expected_peer = target.peer  # configured before, discovered now: keep its backoff
+            has_other_host = wanted.get(address) not in (None, target.expected_peer)
+            if address not in wanted or has_other_host:
+                del self._targets[address]
+
+    def add(self, address: Address, peer: PeerName | None, due: float) -> None:
+        target = self._targets[address] = DialTarget(address, due, peer)
+        if peer in self._last_errors:
+            target.error, target.failure = self._last_errors[peer]
+
+    def give_ipv4_head_start(self, ipv6_address: Address) -> None:
+        self._targets[ipv6_address].due += IPV4_HEAD_START_SECONDS
+
+    def identify(self, owners: Mapping[Address, PeerName], targets: Iterable[DialTarget]) -> None:
+        """Record which host is at each of these targets, as far as ``owners`` lists them."""
+        for target in targets:
+            target.peer = owners.get(target.address, target.peer)
+
+    def peers_moved(self, moved: Set[PeerName]) -> None:
+        """These peers have withdrawn an address, so forget that they responded at discovered addresses."""
+        for target in self._targets.values():
+            if target.peer in moved and target.expected_peer is not None and not target.busy:
+                target.peer = target.expected_peer
+
+    # -- dials
+
+    def dial(self, target: DialTarget, now: Instant) -> None:
+        target.dial(now.mono)
+        self._emit(Dial(target.address))
+
+    def dial_again(self, address: Address, now: Instant) -> None:
+        """Dial an address even if a link uses it."""
+        target = self._targets[address]
+        target.release()
+        self.dial(target, now)
+
+    def dial_failed(self, address: Address, reason: str, now: Instant, failure: DialFailure) -> bool:
+        """Schedule the retry. Returns False if no dial to this address was in progress."""
+        target = self._targets.get(address)
+        if target is None or not target.busy:
+            return False
+        target.failed(reason, self._rng, now.mono, failure)
+        if target.expected_peer in self._reachable_directly:
+            target.due += _DIRECT_PATH_DELAY_SECONDS
+        return True
+
+    def time_out_dials(self, now: Instant) -> None:
+        for target in self._targets.values():
+            if target.deadline is not None and now.mono >= target.deadline:
+                target.failed("no answer", self._rng, now.mono)
+
+    def decline(self, target: DialTarget, now: Instant, keeps_turn: bool = False) -> None:
+        """A dial has connected, but is not needed. ``keeps_turn``: the search may dial it after its pause."""
+        if keeps_turn:
+            target.last_attempt, target.yielded_at = -math.inf, None
+        target.superseded(self._rng, now.mono)
+
+    def yield_to_ipv4(self, target: DialTarget, ipv4_targets: Iterable[DialTarget], now: Instant) -> None:
+        """Dial the host's IPv4 targets, and this IPv6 target again after their head start."""
+        for other in ipv4_targets:
+            self.dial(other, now)  # replaces an attempt in progress, whose next SYN may be seconds away
+        target.yield_to_ipv4(now.mono, IPV4_HEAD_START_SECONDS)
+
+    # -- connections
+
+    def target_of(self, link: Link) -> DialTarget | None:
+        """The target for which this host has dialled a connection."""
+        return self._targets.get(link.remote) if link.outbound else None
+
+    def link_ended(self, link: Link, was_up: bool, reason: str, failure: DialFailure, now: Instant) -> None:
+        """A connection has closed: decide whether and when to dial its address again."""
+        if was_up:
+            self._restore_ipv4_head_start(link.peer)
+        if (target := self.target_of(link)) is None:
+            return
+        if was_up and link.is_translated and reason is not Planned.IDLE:
+            target.eager_until = now.mono + ABSENCE  # no backoff: a NAT router may be restarting
+        if target.link is not link:
+            return  # not the address's current connection
+        if isinstance(reason, Planned):
+            target.superseded(self._rng, now.mono)
+        elif was_up:
+            target.lost(reason, failure, link.up_since, self._rng, now.mono)
+        elif link.hello is None and target.handshake_error:  # the earlier error says more
+            target.failed(target.handshake_error, self._rng, now.mono, DialFailure.REJECTED)
+        else:
+            target.failed(reason, self._rng, now.mono, failure)
+
+    def _restore_ipv4_head_start(self, peer: PeerName | None) -> None:
+        """The link to this peer has ended. A target whose host is unknown may be that peer too."""
+        for target in self._targets.values():
+            if target.peer in (peer, None):
+                target.yielded_at = None
+
+    def lost_inbound(self, peer: PeerName, reason: str, failure: DialFailure, known: Set[PeerName]) -> None:
+        """A link that the peer had opened has ended. Show the reason at the peer's targets, and forget the
+        reasons of peers that are no longer ``known``."""
+        self._last_errors = {name: why for name, why in self._last_errors.items() if name in known}
+        self._last_errors[peer] = reason, failure
+        for target in self._targets.values():
+            if target.peer == peer and not target.busy:
+                target.error, target.failure = reason, failure
+
+    # -- reasons to retry early
+
+    def retry_now(self, address: Address, now: Instant) -> None:
+        """Forget earlier failures at this address."""
+        target = self._targets.get(address)
+        if target is not None and not target.busy:
+            fresh = self._targets[address] = DialTarget(address, now.mono, target.expected_peer)
+            fresh.peer, fresh.eager_until = target.peer, target.eager_until
+            fresh.has_accepted = target.has_accepted
+
+    def retry_all(self, now: Instant) -> None:
+        """Forget all earlier failures, and replace the stale links."""
+        for target in self._targets.values():
+            if target.link is not None and target.link.stale:
+                target.release()
+            self.retry_now(target.address, now)
+
+    def replace_link(self, link: Link, now: Instant) -> bool:
+        """Dial the address of this stale link again. Returns False if this host has not opened it."""
+        target = self._targets.get(link.remote)
+        if target is None or target.link is not link:
+            return False
+        target.release()
+        self.retry_now(target.address, now)
+        return True
+
+    def peers_returned(
+        self, returned: Set[PeerName], dial_delay: Callable[[PeerName | None], float], now: Instant
+    ) -> None:
+        """These peers are in the topology again: ignore earlier failures."""
+        for target in [target for target in self._targets.values() if target.peer in returned]:
+            if target.busy:
+                target.reset_backoff()
+            else:
+                self.retry_now(target.address, now.later(dial_delay(target.expected_peer)))
+
+    def set_directly_reachable(self, peers: Set[PeerName], now: Instant) -> bool:
+        """Container frames reach these peers without a link. Returns whether any peer has lost that path."""
+        no_longer_direct = self._reachable_directly - peers
+        self._reachable_directly = frozenset(peers)
+        for target in list(self._targets.values()):
+            if target.expected_peer in no_longer_direct:
+                self.retry_now(target.address, now)
+        return bool(no_longer_direct)
