@@ -34,7 +34,7 @@ LIMITS = {
     "container interfaces": "{features.limits.feature:MAX_ENDPOINTS} and"
     " {host.containers.veth:MAX_INTERFACES}",
     "former Docker containers": "{runtimes.docker.plugin.addresses.former_addresses:MAX_REMEMBERED}",
-    "blocks of 256 addresses": "{networks.host_advertisements:MAX_NOTES}",
+    "blocks of 256 addresses": "{networks.note_channel:MAX_NOTES}",
     "multicast groups": "{datapath.multicast.record:MAX_GROUPS}",
     "concurrent forwarded queries": "{host.dns.fair_queue:MAX_PENDING}",
     "queries per host that": "{host.dns.fair_queue:MAX_PENDING}",

@@ -35,7 +35,7 @@ from tulle.mesh.gossip.numbers import LAST_TIME, is_version, next_version
 from tulle.mesh.gossip.packed_message import pack, unpack
 from tulle.mesh.gossip.removed_records import RemovedRecords
 from tulle.mesh.peername import PeerName, format_name
-from tulle.networks.host_advertisements import Fact, HostAdvertisements
+from tulle.networks.host_advertisements import Fact, HostAdvertisements, Topic
 from tulle.networks.lifecycle import Removal
 from tulle.networks.mac_address import SHARED as SHARED_NUMBER
 from tulle.networks.mac_address import NetworkNumber
@@ -197,9 +197,10 @@ class NetworkChannel:
         allocates, and their interface names. Which hosts use a network counts only while there are rivals or
         duplicate names.
         """
-        hosts, has_conflicts = self.hosts, bool(self._overlapping) or self._has_duplicate_names
-        users = hosts.network_changes + self.needs.changes if has_conflicts else 0
-        return self._changes, hosts.route_changes, hosts.address_changes, hosts.name_changes, users
+        changes, has_conflicts = self.hosts.changes, bool(self._overlapping) or self._has_duplicate_names
+        users = changes[Topic.NETWORK_USE] + self.needs.changes if has_conflicts else 0
+        addresses = changes[Topic.ENGINE_ADDRESSES]
+        return self._changes, changes[Topic.ROUTES], addresses, changes[Topic.LEGACY_NAMES], users
 
     # -- all networks --------------------------------------------------------------------------------------
 

@@ -1,96 +1,23 @@
-"""The gossip channel for the networks, container addresses and routes of each host.
+"""What each host advertises about its networks, container addresses and routes, and queries over all hosts.
 
-Each host publishes many small advertisements, which the channel's name and this module call *notes*. Each has
-its own version, so a new container changes only a few bytes. A note's number encodes its kind and subject
-(``note_numbers``), such as the host's routes, or one block of 256 addresses with a bit for each. An empty
-note removes an earlier note. Peers that do not know this channel forward it unread.
-
-Callers do not write notes. Each source, such as a container, passes its ``Fact`` values to ``tell``, and a
-note is the union of all facts with its number.
+The functions build the facts that this host passes to ``advertise``. ``note_channel`` replicates them as
+*notes*, and ``HostAdvertisements`` tells from the notes which host uses a network or an address.
 """
 
-from collections import Counter, defaultdict
-from collections.abc import Container, Iterable, Mapping
+from collections import defaultdict
+from collections.abc import Iterable, Mapping
+from enum import IntEnum, auto
 from functools import reduce
-from hashlib import blake2b
 from ipaddress import IPv4Address, IPv4Interface, IPv4Network
 from operator import or_
-from typing import NamedTuple
+from typing import NamedTuple, override
 
-import msgspec
-
-from tulle.instant import Instant
-from tulle.mesh.channel import NO_KEYS, Broadcast, Keys, Merged, Outgoing
-from tulle.mesh.gossip.early_records import EarlyRecords
-from tulle.mesh.gossip.numbers import is_peer, is_version, next_version
-from tulle.mesh.gossip.packed_message import pack, unpack
-from tulle.mesh.gossip.removed_records import RemovedRecords
 from tulle.mesh.peername import PeerName
 from tulle.networks import note_numbers
 from tulle.networks.network import Network
+from tulle.networks.note_channel import Advertisement, AdvertisementKey, NoteChannel
+from tulle.networks.note_channel import Fact as Fact
 from tulle.networks.note_numbers import BLOCK_SIZE
-
-MAX_NOTES = 4096
-"""Maximum number of notes of one host, without empty notes."""
-
-MAX_EMPTY = 16_384
-"""Maximum number of empty notes of all hosts. The oldest are forgotten."""
-
-PER_MESSAGE = 512  # notes
-FORMAT = 1
-
-
-class Advertisement(msgspec.Struct, frozen=True, array_like=True):
-    """One versioned note in which a host tells the others about some of its networks, routes or addresses.
-
-    ``entries`` are network ids, routes or names in projects. ``bits`` has one bit for each address in use.
-    """
-
-    peer: int
-    number: int
-    version: int
-    entries: tuple[str, ...] = ()
-    bits: bytes = b""
-
-    @property
-    def key(self) -> AdvertisementKey:
-        return AdvertisementKey(PeerName(self.peer), self.number)
-
-    @property
-    def order(self) -> tuple[int, tuple[str, ...], bytes]:
-        """The sort key among versions of one note: the greatest wins."""
-        return self.version, self.entries, self.bits
-
-    @property
-    def is_empty(self) -> bool:
-        """Whether it only removes an earlier note."""
-        return not self.entries and not self.bits
-
-    def has_address(self, address: IPv4Address) -> bool:
-        """Whether an address of this note's block is in use."""
-        return bool(int.from_bytes(self.bits, "little") & (1 << (int(address) % BLOCK_SIZE)))
-
-    def addresses(self, first: IPv4Address) -> list[IPv4Address]:
-        """The addresses in use, given the ``first`` address of this note's block."""
-        in_use = int.from_bytes(self.bits, "little")
-        return [first + position for position in range(in_use.bit_length()) if in_use & (1 << position)]
-
-    @property
-    def is_possible(self) -> bool:
-        if not is_peer(self.peer) or not is_version(self.version) or len(self.bits) > BLOCK_SIZE // 8:
-            return False
-        if self.number not in note_numbers.ALL:
-            return False
-        if self.number in note_numbers.SHARED_ADDRESSES:
-            return note_numbers.prefixlen_of(self.number) <= 32
-        return self.number != note_numbers.ROUTES or all(map(_is_network, self.entries))
-
-
-class AdvertisementKey(NamedTuple):
-    """Identifies a note: its host and number."""
-
-    peer: PeerName
-    number: int
 
 
 class AddressBlock(NamedTuple):
@@ -100,11 +27,15 @@ class AddressBlock(NamedTuple):
     prefixlen: int
 
 
-class Fact(NamedTuple):
-    """One entry of the note with this number: a text, or the position of an address in its block."""
+class Topic(IntEnum):
+    """A kind of change that callers react to. The removal of a host affects only the last two."""
 
-    number: int
-    content: str | int
+    NETWORK_USE = auto()  # another host's networks with running containers, or its routes
+    ROUTES = auto()  # another host's routes
+    LEGACY_NAMES = auto()  # the result of ``legacy_networks``
+    PROJECTS = auto()  # the ``project_entries`` of a project that is also on this host
+    ENGINE_ADDRESSES = auto()  # another host's addresses on the networks of ``set_engine_networks``
+    IPV6 = auto()  # the results of ``has_ipv6``
 
 
 def uses_network(network: Network) -> Fact:
@@ -148,40 +79,15 @@ def project_has(project: str, entry: str) -> Fact:
     return Fact(note_numbers.for_project(project), f"{project} {entry}")
 
 
-class HostAdvertisements:
-    """The gossip channel "tulle-host-notes". It also tells which host uses a network or an address."""
-
-    name = "tulle-host-notes"
+class HostAdvertisements(NoteChannel):
+    """Typed queries over the notes of all hosts, and what has changed in their results."""
 
     def __init__(self, me: PeerName) -> None:
-        self.outbox: list[Outgoing] = []
-
-        # Counters, which callers compare with their last value.
-        self.network_changes = 0
-        """Increases when a note arrives that changes the networks or routes of another host. The removal of a
-        host increases neither this nor ``route_changes``."""
-        self.route_changes = 0  # increases when a note arrives that changes the routes of another host
-        self.address_changes = 0
-        """Increases whenever another host begins or ceases to use an address on one of the networks of
-        ``set_engine_networks``."""
-        self.ipv6_changes = 0  # increases whenever the results of ``has_ipv6`` may have changed
-        self.name_changes = 0  # increases whenever another host changes ``legacy_networks``
-        self.project_changes = 0
-        """Increases whenever another host changes the ``project_entries`` of a project that is also here."""
+        super().__init__(me)
+        self.changes = dict.fromkeys(Topic, 0)
+        """Increases whenever a topic may have changed. Each caller compares with the last value it saw."""
         self._engine_networks: frozenset[range] = frozenset()
         """For each network of ``set_engine_networks``: the numbers of the notes about its addresses."""
-
-        self._me = me
-        self._notes: dict[PeerName, dict[int, Advertisement]] = {}  # the notes that are not empty
-        self._empty = RemovedRecords[AdvertisementKey, Advertisement](MAX_EMPTY)
-        self._version = 0
-        """The highest version of a note of this host. All its notes share this counter, so a new note
-        outranks an earlier empty note even after that was forgotten here."""
-        self._told: dict[str, frozenset[Fact]] = {}  # the facts of this host by their source; see ``tell``
-        self._contents = defaultdict[int, Counter[str | int]](Counter)
-        """How many sources tell each fact, by the note's number."""
-        self._early = EarlyRecords()
-        """The hosts whose notes arrived before the topology listed them; dropped if it never does."""
 
         # Indexes of ``_notes``, and what has changed in it.
         self._notes_of_block = defaultdict[int, set[AdvertisementKey]](set)
@@ -190,157 +96,55 @@ class HostAdvertisements:
         self._changed_needs: set[PeerName] = set()  # since the last ``changed_needs``
         self._with_ipv6 = defaultdict[int, set[PeerName]](set)
         """The hosts with a note about IPv6 for each block."""
-        self._is_fenced = False  # see ``set_fenced``
 
-    # -- notes of this host
+    # -- changes of the notes
 
-    def advertise(self, source: str, facts: Iterable[Fact]) -> bool:
-        """Publish the facts of one source, for example a container, instead of its earlier facts.
+    @override
+    def _on_stored(self, key: AdvertisementKey) -> None:
+        if key.number in note_numbers.SHARED_ADDRESSES:
+            self._notes_of_block[note_numbers.block_of(key.number)].add(key)
+            self._changed_blocks.add(note_numbers.block_of(key.number))
+        elif key.number in note_numbers.WITH_IPV6:
+            self._with_ipv6[key.number].add(key.peer)
+            self.changes[Topic.IPV6] += 1
 
-        Only the notes that change are compared and sent, however many sources there are. Returns whether
-        any has changed.
-        """
-        before, after = self._told.pop(source, frozenset()), frozenset(facts)
-        if after:
-            self._told[source] = after
-        for fact in after - before:
-            self._contents[fact.number][fact.content] += 1
-        for fact in before - after:
-            self._contents[fact.number][fact.content] -= 1
-            if not self._contents[fact.number][fact.content]:
-                del self._contents[fact.number][fact.content]
-        numbers = sorted({fact.number for fact in before ^ after})
-        news = [number for number in numbers if self._publish(number)]
-        for number in numbers:
-            if not self._contents[number]:
-                del self._contents[number]
-        if news:
-            self.outbox.append(Broadcast(frozenset(AdvertisementKey(self._me, number) for number in news)))
-        return bool(news)
+    @override
+    def _on_removed(self, key: AdvertisementKey) -> None:
+        if key.number in note_numbers.SHARED_ADDRESSES:
+            self._notes_of_block[note_numbers.block_of(key.number)].discard(key)
+            self._changed_blocks.add(note_numbers.block_of(key.number))
+        elif key.number in note_numbers.WITH_IPV6:
+            self._with_ipv6[key.number].discard(key.peer)
+            self.changes[Topic.IPV6] += 1
+        elif key.peer != self._me and self._is_about_engine_network(key.number):
+            self.changes[Topic.ENGINE_ADDRESSES] += 1
 
-    def set_fenced(self, is_fenced: bool) -> None:
-        """While this ephemeral host is fenced, its notes about addresses are sent as empty notes."""
-        if is_fenced == self._is_fenced:
-            return
-        self._is_fenced = is_fenced
-        for note in list(self._notes.get(self._me, {}).values()):
-            if note.number in note_numbers.ADDRESSES:
-                self._renew(note)
-
-    def _as_sent(self, note: Advertisement) -> Advertisement:
-        is_withdrawn = self._is_fenced and note.peer == self._me and note.number in note_numbers.ADDRESSES
-        return Advertisement(note.peer, note.number, note.version) if is_withdrawn else note
-
-    def _renew(self, note: Advertisement) -> None:
-        """Send a note of this host with a higher version."""
-        self._version = next_version(self._version)
-        self._put(msgspec.structs.replace(note, version=self._version))
-        self.outbox.append(Broadcast(frozenset((note.key,))))
-
-    def _publish(self, number: int) -> bool:
-        """Make a note of this host from its facts. Returns whether it has changed."""
-        content = self._contents[number]
-        entries = tuple(sorted(text for text in content if isinstance(text, str)))
-        in_use = sum(1 << bit for bit in content if isinstance(bit, int))
-        bits = in_use.to_bytes(BLOCK_SIZE // 8, "little").rstrip(b"\0")
-        previous = self._latest(AdvertisementKey(self._me, number))
-        if (previous.entries, previous.bits) == (entries, bits):
-            return False
-        self._version = next_version(self._version)
-        self._put(Advertisement(int(self._me), number, self._version, entries, bits))
-        return True
-
-    def _correct_own(self, received: Advertisement) -> None:
-        """Replace a note of an earlier run of this host, with a higher version."""
-        own = self._as_sent(self._latest(received.key))
-        self._version = max(self._version, received.version)
-        if received.version < own.version or received == own:
-            return
-        if (received.entries, received.bits) != (own.entries, own.bits):
-            self._renew(self._latest(received.key))
-        elif not own.is_empty:
-            self._put(received)  # the same content: take its version, so that the digests agree
-
-    # -- notes of other hosts
-
-    def _store_received(self, note: Advertisement, now: Instant) -> bool:
-        """Store a received note. Returns whether it was new."""
-        name = PeerName(note.peer)
-        if name not in self._notes and not self._early.admit(name, now):
-            return False
-        is_first = name not in self._notes
-        notes, old = self._notes.setdefault(name, {}), self._latest(note.key)
-        if note.order <= old.order:
-            return False
-        if not note.is_empty and note.number not in notes and len(notes) >= MAX_NOTES:
-            return False
-        self._put(note)
-        if is_first:
-            self._changed_needs.add(name)
-        self._count_change(note, old)
-        return True
-
-    def _count_change(self, note: Advertisement, old: Advertisement) -> None:
-        """Record which results another host's new note affects."""
+    @override
+    def _on_received(self, note: Advertisement, old: Advertisement, is_new_host: bool) -> None:
+        if is_new_host:
+            self._changed_needs.add(note.key.peer)
         if note.number == note_numbers.ROUTES:
-            self.network_changes += 1
+            self.changes[Topic.NETWORK_USE] += 1
             if note.entries != old.entries:
-                self.route_changes += 1
+                self.changes[Topic.ROUTES] += 1
                 self._changed_needs.add(note.key.peer)
         elif note.number in note_numbers.RUNNING:
-            self.network_changes += 1
+            self.changes[Topic.NETWORK_USE] += 1
             self._changed_needs.add(note.key.peer)
         elif note.number in note_numbers.WITH_CONTAINERS:
             self._changed_needs.add(note.key.peer)
         elif note.number == note_numbers.LEGACY_NAMES:
-            self.name_changes += 1
+            self.changes[Topic.LEGACY_NAMES] += 1
         elif self._is_about_local_project(note.number):
-            self.project_changes += 1
+            self.changes[Topic.PROJECTS] += 1
         elif self._is_about_engine_network(note.number):
-            self.address_changes += 1
+            self.changes[Topic.ENGINE_ADDRESSES] += 1
 
     def _is_about_local_project(self, number: int) -> bool:
         return number in note_numbers.PROJECTS and number in self._contents
 
     def _is_about_engine_network(self, number: int) -> bool:
         return note_numbers.address_notes_containing(number) in self._engine_networks
-
-    def _latest(self, key: AdvertisementKey) -> Advertisement:
-        """The latest version of a note; an empty note with version -1 if it is unknown."""
-        known = self._notes.get(key.peer, {}).get(key.number) or self._empty.get(key)
-        return known or Advertisement(int(key.peer), key.number, -1)
-
-    def _put(self, note: Advertisement) -> None:
-        key, notes = note.key, self._notes.setdefault(PeerName(note.peer), {})
-        if note.is_empty:
-            self._empty.add(key, note)
-            if notes.pop(note.number, None) is not None:
-                self._remove_from_indexes(key)
-            return
-        self._empty.drop(key)
-        notes[note.number] = note
-        if note.number in note_numbers.SHARED_ADDRESSES:
-            self._notes_of_block[note_numbers.block_of(note.number)].add(key)
-            self._changed_blocks.add(note_numbers.block_of(note.number))
-        elif note.number in note_numbers.WITH_IPV6:
-            self._with_ipv6[note.number].add(key.peer)
-            self.ipv6_changes += 1
-
-    def _remove_from_indexes(self, key: AdvertisementKey) -> None:
-        if key.number in note_numbers.SHARED_ADDRESSES:
-            self._notes_of_block[note_numbers.block_of(key.number)].discard(key)
-            self._changed_blocks.add(note_numbers.block_of(key.number))
-        elif key.number in note_numbers.WITH_IPV6:
-            self._with_ipv6[key.number].discard(key.peer)
-            self.ipv6_changes += 1
-
-    def _drop(self, name: PeerName) -> None:
-        for number in self._notes.pop(name, {}):
-            if self._is_about_engine_network(number):
-                self.address_changes += 1
-            self._remove_from_indexes(AdvertisementKey(name, number))
-        for key in [key for key in self._empty if key.peer == name]:
-            self._empty.drop(key)
 
     # -- results of all notes
 
@@ -468,93 +272,3 @@ class HostAdvertisements:
             together.to_bytes(BLOCK_SIZE // 8, "little"),
             max(note_numbers.prefixlen_of(note.number) for note in taken),
         )
-
-    # -- the channel
-
-    @property
-    def count(self) -> int:
-        return sum(map(len, self._notes.values())) + len(self._empty)
-
-    @property
-    def own_count(self) -> int:
-        return len(self._notes.get(self._me, ()))
-
-    def __contains__(self, key: AdvertisementKey) -> bool:
-        return self._latest(key).version >= 0
-
-    def encode_all(self, dialect: str, now: Instant) -> list[bytes]:
-        return self.encode_some(dialect, self._all_keys(), now)
-
-    def encode_some(self, dialect: str, keys: Keys, now: Instant) -> list[bytes]:
-        known = sorted(key for key in keys if isinstance(key, AdvertisementKey) and key in self)
-        notes = [self._as_sent(self._latest(key)) for key in known]
-        return [pack(FORMAT, notes[at : at + PER_MESSAGE]) for at in range(0, len(notes), PER_MESSAGE)]
-
-    def digest(self, fine: bool, now: Instant) -> bytes:
-        """See ``mesh.channel.Comparable``. Empty notes are left out, and there is no ``fine`` form."""
-        names = sorted(name for name in self._notes if name not in self._early)
-        notes = [self._notes[name][number] for name in names for number in sorted(self._notes[name])]
-        if self._is_fenced:
-            notes = [note for note in notes if not self._as_sent(note).is_empty]
-        return blake2b(pack(FORMAT, notes), digest_size=16).digest()
-
-    def compare(self, theirs: bytes, fine: bool, sender: PeerName, now: Instant) -> Keys | None:
-        """The keys to send to a neighbour with this digest: none if it equals ours, otherwise all."""
-        return NO_KEYS if theirs == self.digest(fine, now) else self._all_keys()
-
-    def _all_keys(self) -> frozenset[AdvertisementKey]:
-        existing = (AdvertisementKey(name, number) for name, notes in self._notes.items() for number in notes)
-        return frozenset(key for key in (*existing, *self._empty.latest()) if key.peer not in self._early)
-
-    def merge(self, dialect: str, payload: bytes, sender: PeerName, broadcast: bool, now: Instant) -> Merged:
-        """Merge notes that another host has sent. Raises BadMessage.
-
-        Returns three sets of keys: the known notes in the message, the new ones to pass on, and the removed
-        ones, whose empty notes the sender gets in reply.
-        """
-        notes = _decode(payload)
-        fresh = frozenset(
-            note.key for note in notes if note.key.peer != self._me and self._store_received(note, now)
-        )
-        for note in notes:
-            if note.key.peer == self._me:
-                self._correct_own(note)
-        outdated = (note.key for note in notes if not note.is_empty and self._empty.get(note.key) is not None)
-        return Merged(frozenset(note.key for note in notes if note.key in self), fresh, frozenset(outdated))
-
-    def receive(self, dialect: str, payload: bytes, src: PeerName, now: Instant) -> None:
-        """Ignored: this channel has no messages to single peers."""
-
-    # -- calls of the node
-
-    def known_peers(self, names: Container[PeerName]) -> None:
-        """Set the collection of all peers in the topology, which is updated in place."""
-        self._early.known = names
-
-    def peers_gone(self, names: Iterable[PeerName]) -> None:
-        """Remove the notes of these hosts."""
-        for name in names:
-            if name != self._me:
-                self._early.drop(name)
-                self._drop(name)
-
-    def tick(self, now: Instant) -> None:
-        """Remove the notes of hosts that did not appear in the topology in time."""
-        self.peers_gone(self._early.overdue(now))
-
-    def next_deadline(self) -> float:
-        return self._early.next_deadline()
-
-
-def _decode(payload: bytes) -> list[Advertisement]:
-    """The valid notes in a message; none if it has a later format. Raises BadMessage."""
-    notes: list[Advertisement] = unpack(payload, FORMAT, list[Advertisement], "hosts") or []
-    return [note for note in notes if note.is_possible]
-
-
-def _is_network(text: str) -> bool:
-    try:
-        IPv4Network(text)
-    except ValueError:
-        return False
-    return True

@@ -1,5 +1,5 @@
 """Assigns the numbers that identify the notes in which hosts gossip their networks, addresses and routes
-(``host_advertisements``). The numbers are on the wire, so they never change.
+(``note_channel``). The numbers are on the wire, so they never change.
 
 Each kind of note has a range of numbers. The place in that range says what the note is about.
 Addresses are advertised in *blocks* of 256; a block's index is its first address divided by 256.

@@ -13,9 +13,9 @@ BOUNDED = {
         "names.tombstones.Tombstones._spreading",
         "records name",
     ),
-    "8,192 network tombstones and 16,384 empty notes (networks/channel.py, host_advertisements.py)": (
+    "8,192 network tombstones and 16,384 empty notes (networks/channel.py, note_channel.py)": (
         "mesh.gossip.removed_records.RemovedRecords._known",
-        "networks.host_advertisements.AdvertisementKey",
+        "networks.note_channel.AdvertisementKey",
         "records network",
     ),
     "64 tombstones of each host, or one for each container (resources/containers/channel.py)": (

@@ -13,8 +13,9 @@ from tulle.mesh.channel import Channel
 from tulle.mesh.peer_summary import PeerSummary
 from tulle.mesh.peername import PeerName
 from tulle.networks.channel import Entry, NetworkChannel
-from tulle.networks.host_advertisements import Advertisement, HostAdvertisements, uses_network
+from tulle.networks.host_advertisements import HostAdvertisements, uses_network
 from tulle.networks.network import Network
+from tulle.networks.note_channel import Advertisement
 from tulle.node.closed_ports import ClosedPorts
 from tulle.node.versions import PeerVersions
 from tulle.resources.channel import PublishedPort, SettingsChannel

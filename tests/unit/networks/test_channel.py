@@ -16,14 +16,9 @@ from tulle.mesh.gossip.removed_records import LATEST
 from tulle.mesh.peername import format_name
 from tulle.networks import channel as module
 from tulle.networks.channel import Entry, NetworkChannel
-from tulle.networks.host_advertisements import (
-    FORMAT,
-    Advertisement,
-    has_ipv6_beside,
-    has_isolated_address,
-    uses_network,
-)
+from tulle.networks.host_advertisements import Topic, has_ipv6_beside, has_isolated_address, uses_network
 from tulle.networks.network import TRANSIENT, Network, number_of
+from tulle.networks.note_channel import FORMAT, Advertisement
 
 
 def shop(**more: object) -> Network:
@@ -223,12 +218,12 @@ def test_hosts_know_which_containers_have_ipv6() -> None:
     exchange(one, two)
     for channel in (one, two):
         assert [channel.hosts.has_ipv6(address) for address in (first, second, last)] == [True, False, True]
-    assert two.hosts.network_changes == 0
-    before = two.hosts.ipv6_changes
+    assert two.hosts.changes[Topic.NETWORK_USE] == 0
+    before = two.hosts.changes[Topic.IPV6]
     one.advertise("box", None, [has_ipv6_beside(last)])
     exchange(one, two)
     assert not two.hosts.has_ipv6(first)
-    assert two.hosts.ipv6_changes > before
+    assert two.hosts.changes[Topic.IPV6] > before
     two.hosts.peers_gone([ONE])
     assert not two.hosts.has_ipv6(last)
 

@@ -18,7 +18,7 @@ from tulle.membership.revocations import MAX_TOGETHER
 from tulle.mesh.topology.topology import MAX_PEERS
 from tulle.names.nameserver import MAX_ENTRIES
 from tulle.networks.channel import MAX_NETWORKS
-from tulle.networks.host_advertisements import MAX_NOTES
+from tulle.networks.note_channel import MAX_NOTES
 from tulle.node.node import Node
 from tulle.problems import Code, Problem
 from tulle.resources.channel import MAX_SETTINGS, Gateway
