@@ -36,12 +36,11 @@ def _respond(call: str, request: dict[str, Any]) -> dict[str, Any]:
             return {"Scope": "local"}
         case "CreateNetwork":
             _gateways[bridge] = IPv4Interface(request["IPv4Data"][0]["Gateway"])
-            _add_link(bridge, [("IFLA_INFO_KIND", "bridge")])
+            _send(netlink.create_link("bridge", name=bridge), netlink.set_named_link(bridge, up=True))
             _send(netlink.add_address(socket.if_nametoindex(bridge), _gateways[bridge]))
         case "CreateEndpoint":
-            peer = {"attrs": [("VETH_INFO_PEER", {"attrs": [("IFLA_IFNAME", f"{veth}c")]})]}
-            master = "IFLA_MASTER", socket.if_nametoindex(bridge)
-            _add_link(veth, [("IFLA_INFO_KIND", "veth"), ("IFLA_INFO_DATA", peer)], master)
+            pair = netlink.create_veth({"name": f"{veth}c"}, name=veth, master=socket.if_nametoindex(bridge))
+            _send(pair, netlink.set_named_link(veth, up=True))
         case "Join":
             # Docker publishes ports through docker_gwbridge, which only containers without a gateway join.
             has_ports = request["Options"].get("com.docker.network.portmap")
@@ -52,11 +51,6 @@ def _respond(call: str, request: dict[str, Any]) -> dict[str, Any]:
         case "DeleteNetwork":
             _send(netlink.delete_named_link(bridge))
     return {}
-
-
-def _add_link(name: str, info: list[tuple[str, Any]], *attributes: tuple[str, Any]) -> None:
-    link = [("IFLA_IFNAME", name), ("IFLA_LINKINFO", {"attrs": info}), *attributes]
-    _send(netlink.new_link(link), netlink.set_named_link(name, up=True))
 
 
 def _send(*requests: netlink.Request) -> None:

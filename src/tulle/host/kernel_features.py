@@ -24,6 +24,7 @@ from tulle.host.concurrency.threads import close_in_background, run_in_new_threa
 from tulle.host.containers import namespace
 from tulle.host.fast_path import controller as fast_path
 from tulle.host.netlink import requests as netlink
+from tulle.host.netlink.keywords import VxlanOption
 from tulle.host.netlink.requests import Rtnl
 from tulle.host.nftables import nft
 from tulle.host.nftables.expressions import (
@@ -169,11 +170,10 @@ def _refused_programs() -> list[MissingFeature]:
     return []
 
 
-def _link(kind: str, *data: tuple[str, object]) -> Callable[[], None]:
+def _link(kind: str, *flags: VxlanOption) -> Callable[[], None]:
     def attempt() -> None:
-        info = {"attrs": [("IFLA_INFO_KIND", kind), ("IFLA_INFO_DATA", {"attrs": list(data)})]}
         with Rtnl() as rtnl:
-            rtnl.send([netlink.new_link([("IFLA_IFNAME", f"probe-{kind}"), ("IFLA_LINKINFO", info)])])
+            rtnl.send([netlink.create_link(kind, dict.fromkeys(flags, 1), name=f"probe-{kind}")])
 
     return attempt
 
@@ -269,7 +269,7 @@ _BASIC = (
     _Probe(MissingFeature("nftables", "load the kernel module nf_tables"), _nft),
     _Probe(
         MissingFeature("the vxlan driver", "load the kernel module vxlan", _USERSPACE_COST),
-        _link("vxlan", ("IFLA_VXLAN_COLLECT_METADATA", 1)),
+        _link("vxlan", VxlanOption.COLLECT_METADATA),
     ),
     _Probe(_EBPF, _bpf),
     _Probe(

@@ -33,10 +33,10 @@ def test_nothing_is_left_behind(run: Run) -> None:
 
 
 def test_a_missing_driver_is_reported_with_a_remedy(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
-    def refuse(attributes: netlink.Attributes) -> netlink.Request:
-        return netlink.Request(netlink.NEWLINK, 0, {}, [("IFLA_IFNAME", "not-there")])
+    def refuse(kind: str, options: object, name: str) -> netlink.Request:
+        return netlink.set_named_link("not-there")
 
-    monkeypatch.setattr(netlink, "new_link", refuse)
+    monkeypatch.setattr(netlink, "create_link", refuse)
     assert lacking(run(kernel_features.missing())) >= {
         "the bridge driver",
         "the veth driver",

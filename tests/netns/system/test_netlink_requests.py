@@ -56,9 +56,8 @@ def test_a_refusal_is_raised_and_the_rest_is_done(host: Namespace) -> None:
 
 
 def test_the_kernels_error_message_is_passed_on(host: Namespace) -> None:
-    nonsense = {"attrs": [("IFLA_INFO_KIND", "nonsense")]}
     with pytest.raises(KernelRefused, match="Unknown device type"):
-        exchange(host, netlink.new_link([("IFLA_IFNAME", "x"), ("IFLA_LINKINFO", nonsense)]))
+        exchange(host, netlink.create_link("nonsense", name="x"))
 
 
 def test_links_are_found_by_name(host: Namespace) -> None:

@@ -87,7 +87,7 @@ def _lender_name(veth: str) -> str:
 
 
 def _rename(inside: Rtnl, index: int, name: str, alias: str = "") -> None:
-    renaming = netlink.set_link(index, [("IFLA_IFNAME", name), ("IFLA_IFALIAS", alias)])
+    renaming = netlink.set_link(index, name=name, alias=alias)
     try:
         inside.send([renaming])
     except KernelRefused as error:

@@ -301,7 +301,7 @@ class Veths:
             return
         was_applied = self._applied.get(INTERFACES) == veth.fingerprint(self._config)
         self._config = replace(self._config, gso_size=size)
-        request = partial(netlink.set_link, attributes=[("IFLA_GSO_MAX_SIZE", size)])
+        request = partial(netlink.set_link, gso_max_size=size)
         own = [endpoint.veth for endpoint in self.endpoints if not endpoint.engine.moves_interface]
         await self.each(own, lambda endpoint: self.send_inside(endpoint, request))
         if was_applied:
@@ -380,8 +380,8 @@ class Veths:
     async def _connect_again(self, endpoint: Endpoint) -> None:
         """Connect an existing endpoint to the bridge with the current settings. Raises UserError, OSError."""
         if endpoint.engine.moves_interface:
-            on_bridge = [("IFLA_MTU", self._config.mtu), ("IFLA_MASTER", bridge_index(self.bridge))]
-            request = netlink.set_named_link(endpoint.veth, on_bridge, up=True)
+            bridge = bridge_index(self.bridge)
+            request = netlink.set_named_link(endpoint.veth, mtu=self._config.mtu, master=bridge, up=True)
             await asyncio.to_thread(veth.send, [request])
             self.put(endpoint)
             if endpoint.container.reference:

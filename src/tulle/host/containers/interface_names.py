@@ -91,7 +91,7 @@ async def rename(endpoint: Endpoint, name: str) -> bool:
             return False
         index, former = link.index, link.name
         try:
-            inside.send([netlink.set_link(index, [("IFLA_IFNAME", name)])])
+            inside.send([netlink.set_link(index, name=name)])
         except KernelRefused as error:
             if error.errno != errno.EBUSY:
                 raise

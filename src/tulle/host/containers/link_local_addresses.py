@@ -6,7 +6,6 @@ and outbound connections would come from an address that the host cannot reply t
 becomes a /32, and a route keeps its neighbours reachable.
 """
 
-from dataclasses import replace
 from ipaddress import IPv4Address, IPv4Interface
 
 from tulle.host.netlink import requests as netlink
@@ -28,6 +27,6 @@ def narrow(rtnl: Rtnl, index: int, endpoint: Endpoint, gateway: IPv4Address) -> 
     route = netlink.on_link_route(index, wide[0].network, yielding=True)
     return [
         *(netlink.add_address(index, IPv4Interface(address.ip)) for address in wide),
-        replace(route, attributes=[*route.attributes, ("RTA_PREFSRC", str(wide[0].ip))]),
+        netlink.extend_route(route, source=str(wide[0].ip)),
         *(netlink.delete_subnet_address(index, address) for address in reversed(wide)),
     ]

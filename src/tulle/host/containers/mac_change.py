@@ -3,12 +3,10 @@
 IPv4 connections continue, as they depend on IP addresses only.
 """
 
-import errno
-import socket
 from ipaddress import IPv6Address, ip_address
 
 from tulle.host.netlink import requests as netlink
-from tulle.host.netlink.requests import Request, Rtnl
+from tulle.host.netlink.requests import Rtnl
 from tulle.networks.ipv6 import link_local_address
 
 
@@ -30,15 +28,8 @@ def change_mac(index: int, mac: str) -> bool:
             for entry in rtnl.dump(netlink.list_neighbours(index))
             if entry.is_permanent
         ]
-        rtnl.send([netlink.set_link(index, [("IFLA_ADDRESS", mac)]), *neighbours])
+        rtnl.send([netlink.set_link(index, mac=mac), *neighbours])
         if former in there:
-            new, old = (_address(index, address) for address in (link_local_address(mac), former))
-            exists = frozenset({errno.EEXIST})
-            rtnl.send([Request(netlink.NEWADDR, netlink.CREATE | netlink.EXCL, *new, exists)])
-            rtnl.send([Request(netlink.DELADDR, 0, *old, frozenset({errno.EADDRNOTAVAIL}))])
+            for request in netlink.replace_link_local(index, former, link_local_address(mac)):
+                rtnl.send([request])  # singly, so that the former address stays after an error
     return True
-
-
-def _address(index: int, address: IPv6Address) -> tuple[dict[str, int], list[tuple[str, str]]]:
-    fields = {"family": socket.AF_INET6, "prefixlen": 64, "index": index, "scope": netlink.SCOPE_LINK}
-    return fields, [("IFA_ADDRESS", str(address))]

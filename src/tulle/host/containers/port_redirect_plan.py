@@ -1,6 +1,5 @@
 """Decides which steps give a container the redirect of its ``ports`` (``port_redirect``). It does no I/O."""
 
-from dataclasses import replace
 from enum import Enum, auto
 from ipaddress import IPv4Address
 from typing import NamedTuple
@@ -186,14 +185,13 @@ def _move_routes(sandbox: Sandbox, redirect: Redirect, bridge_mac: str, to_move:
     to_gateway, source = netlink.overriding_route(index, gateway), str(sandbox.interfaces[0].address)
     requests = [
         netlink.permanent_neighbour(index, gateway, bridge_mac),
-        replace(to_gateway, attributes=[*to_gateway.attributes, ("RTA_PREFSRC", source)]),
+        netlink.extend_route(to_gateway, source=source),
         *(netlink.route_removal(netlink.main_default_route(route.link, gateway)) for route in to_move),
     ]
     if to_move or sandbox.has_lost_interface:
         default = netlink.main_default_route(index, gateway)
         if sandbox.gwbridge_mtu < sandbox.mtu:  # replies must fit both, because a redirect does not fragment
-            mtu = "RTA_METRICS", {"attrs": [("RTAX_MTU", sandbox.gwbridge_mtu)]}
-            default = replace(default, attributes=[*default.attributes, mtu])
+            default = netlink.extend_route(default, mtu=sandbox.gwbridge_mtu)
         requests.append(default)
     return ChangeRoutes(requests)
 

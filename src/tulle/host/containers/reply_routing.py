@@ -13,15 +13,13 @@ from collections.abc import Callable, Iterable
 from dataclasses import replace
 from functools import partial
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network, ip_address
-from typing import Any
 
 from tulle.host.firewall.default_gateway import HOST_SOURCES, HOST_SOURCES_6
-from tulle.host.netlink.encoding import Attributes
 from tulle.host.netlink.interfaces import has_ipv6
+from tulle.host.netlink.keywords import RuleKeywords
 from tulle.host.netlink.requests import (
     CREATE,
     DELRULE,
-    EXCL,
     FAMILY,
     MAIN_TABLE,
     NEWROUTE,
@@ -32,6 +30,7 @@ from tulle.host.netlink.requests import (
     UNICAST,
     Request,
     Rtnl,
+    extend_route,
     find_neighbour,
     find_route,
     list_links,
@@ -39,6 +38,7 @@ from tulle.host.netlink.requests import (
     on_link_route,
     set_link,
 )
+from tulle.host.netlink.rule_requests import GO_TO, TO_TABLE, rule_request
 from tulle.host.netlink.values import Link
 from tulle.networks.ipv6 import in_version
 from tulle.networks.port_ranges import PortRange, PortRanges
@@ -58,10 +58,9 @@ _ENGINE_GROUP = _REPLY_TABLE
 """The link group of other drivers' links that have had the default route."""
 _LOCAL = 2  # the type of a route to an own address
 _ON_LINK = 4
-_LOOKUP, _GOTO = 1, 2
 _EXISTS, _NO_IPV6 = frozenset({errno.EEXIST}), frozenset({errno.EAFNOSUPPORT})
-_IGNORE_DEFAULT_ROUTE = ("FRA_SUPPRESS_PREFIXLEN", 0)
-_MAIN_WITHOUT_DEFAULT_ROUTE = [("FRA_TABLE", MAIN_TABLE), _IGNORE_DEFAULT_ROUTE]
+_IGNORE_DEFAULT_ROUTE = RuleKeywords(suppress_prefix=0)
+_MAIN_WITHOUT_DEFAULT_ROUTE = RuleKeywords(table=MAIN_TABLE) | _IGNORE_DEFAULT_ROUTE
 _MAX_RULE_PORT = 65534
 """The kernel refuses a routing rule for port 65535 (``fib_rule_port_range_valid`` in Linux 6.12), so that
 port's replies follow the default route."""
@@ -75,14 +74,18 @@ def reply_route(
     index: int, gateway: IPv4Address | IPv6Address, destination: IPv4Network | IPv6Network | None = None
 ) -> Request:
     """Add a route for packets from the addresses of this link; without ``destination``, the default route."""
-    route = [("RTA_OIF", index), ("RTA_GATEWAY", str(gateway)), ("RTA_TABLE", _REPLY_TABLE + index)]
     family = FAMILY[gateway.version]
     fields = {"family": family, "table": TABLE_IN_ATTRIBUTE, "proto": PROTO_BOOT, "type": UNICAST}
     fields["flags"] = _ON_LINK  # the route to the gateway may use another interface
     if destination is not None:
         fields["dst_len"] = destination.prefixlen
-        route.append(("RTA_DST", str(destination.network_address)))
-    return Request(NEWROUTE, CREATE | REPLACE, fields, route)
+    return extend_route(
+        Request(NEWROUTE, CREATE | REPLACE, fields, ()),
+        link=index,
+        gateway=str(gateway),
+        table=_REPLY_TABLE + index,
+        destination=None if destination is None else str(destination.network_address),
+    )
 
 
 def reply_through(
@@ -96,13 +99,13 @@ def reply_through(
     give outbound connections a route. There they match only TCP with a chosen source port, which a new
     outbound connection lacks, and UDP from ports below the ephemeral range.
     """
-    table = ("FRA_TABLE", _REPLY_TABLE + index)
+    table = RuleKeywords(table=_REPLY_TABLE + index)
     if gateway.version == 4:
         hosts: IPv4Network | IPv6Network = HOST_SOURCES
-        lookups: list[Attributes] = [[table]]
+        lookups = [table]
     else:
         hosts = HOST_SOURCES_6
-        lookups = [[*_from_ports("tcp", 1, _MAX_RULE_PORT), table], [*_from_ports("udp", 1, 32767), table]]
+        lookups = [_from_ports("tcp", 1, _MAX_RULE_PORT) | table, _from_ports("udp", 1, 32767) | table]
     requests = [reply_route(index, gateway), reply_route(index, gateway, hosts)]
     for source in sources:
         requests.append(_source_rule(source, _SPECIFIC_ROUTES, _MAIN_WITHOUT_DEFAULT_ROUTE))
@@ -112,11 +115,10 @@ def reply_through(
 
 def replies_of_ports(index: int, gateway: IPv6Address, ports: PortRanges) -> list[Request]:
     """Give packets from these ports a default route through this gateway, after ``reply_through``."""
-    to_table = [("FRA_PRIORITY", _GWBRIDGE_TABLE), ("FRA_TABLE", _REPLY_TABLE + index)]
-    rules: list[Attributes] = [[("FRA_PRIORITY", _GWBRIDGE_SPECIFIC_ROUTES), *_MAIN_WITHOUT_DEFAULT_ROUTE]]
-    rules += [[*_from_ports(*each), *to_table] for each in ports if each.first <= _MAX_RULE_PORT]
-    fields = {"family": socket.AF_INET6, "action": _LOOKUP}
-    additions = (Request(NEWRULE, CREATE | EXCL, fields, rule, _EXISTS) for rule in rules)
+    to_table = RuleKeywords(priority=_GWBRIDGE_TABLE, table=_REPLY_TABLE + index)
+    rules = [RuleKeywords(priority=_GWBRIDGE_SPECIFIC_ROUTES) | _MAIN_WITHOUT_DEFAULT_ROUTE]
+    rules += [_from_ports(*each) | to_table for each in ports if each.first <= _MAX_RULE_PORT]
+    additions = (rule_request(NEWRULE, socket.AF_INET6, TO_TABLE, _EXISTS, **rule) for rule in rules)
     return [reply_route(index, gateway), *additions]
 
 
@@ -130,14 +132,14 @@ def reach_host_through(
     """
     table = _REPLY_TABLE + index
     destination = IPv4Network(host) if host.version == 4 else IPv6Network(host)
-    lookup = [("FRA_TABLE", table), _IGNORE_DEFAULT_ROUTE]
+    lookup = RuleKeywords(table=table) | _IGNORE_DEFAULT_ROUTE
     rules = (_source_rule(source, _TO_HOSTS, lookup) for source in sources)
     return [on_link_route(index, destination, table=table), *rules]
 
 
 def own_group(index: int) -> Request:
     """Put a link into a link group of its own, for ``follow_own_routes``."""
-    return set_link(index, [("IFLA_GROUP", _REPLY_TABLE + index)])
+    return set_link(index, group=_REPLY_TABLE + index)
 
 
 def follow_own_routes(host: Rtnl, inside: Rtnl) -> None:
@@ -166,7 +168,7 @@ def follow_own_routes(host: Rtnl, inside: Rtnl) -> None:
                 is_from_engine = _is_other_drivers_route(host, links.get(default_link), gateway)
                 if is_from_engine and not groups[default_link]:
                     groups[default_link] = _ENGINE_GROUP
-                    inside.send([set_link(default_link, [("IFLA_GROUP", _ENGINE_GROUP)])])
+                    inside.send([set_link(default_link, group=_ENGINE_GROUP)])
             # If the engine has set the default route, replies of the other links must not follow it.
             for index in tulle_links:
                 ignored_group = groups[default_link] if is_from_engine and default_link != index else None
@@ -188,26 +190,25 @@ def _is_other_drivers_route(host: Rtnl, link: Link | None, gateway: str) -> bool
 
 def _only_main_table(source: IPv4Address | IPv6Address, is_wanted: bool) -> Request:
     """Add or remove the rule with which packets from this address skip ``reply_through``."""
-    rule = _source_rule(source, _OWN_DEFAULT_ROUTE, [("FRA_GOTO", _MAIN_RULE)])
-    rule = replace(rule, fields={**rule.fields, "action": _GOTO})
+    rule = _source_rule(source, _OWN_DEFAULT_ROUTE, RuleKeywords(goto=_MAIN_RULE), GO_TO)
     return rule if is_wanted else replace(rule, kind=DELRULE, flags=0, tolerated=frozenset({errno.ENOENT}))
 
 
 def _replace_rule(source: IPv4Address | IPv6Address, ignored_group: int | None) -> list[Request]:
     """Replace the rule of this source without a gap: add the new rule, and then delete the oldest. If there
     was no former rule, that deletes the new one, so a third request adds it again."""
-    plain = new = _source_rule(source, _OWN_DEFAULT_ROUTE, [("FRA_TABLE", MAIN_TABLE)])
-    if ignored_group is not None:
-        new = replace(plain, attributes=[*plain.attributes, ("FRA_SUPPRESS_IFGROUP", ignored_group)])
+    plain = _source_rule(source, _OWN_DEFAULT_ROUTE, RuleKeywords(table=MAIN_TABLE))
+    new = _source_rule(
+        source, _OWN_DEFAULT_ROUTE, RuleKeywords(table=MAIN_TABLE, suppress_group=ignored_group)
+    )
     return [replace(new, flags=CREATE), Request(DELRULE, 0, plain.fields, plain.attributes), new]
 
 
 def exempt_replies(version: int, ports: PortRange) -> Request:
     """Let packets from these published ports skip ``follow_own_routes``, so they return through the host."""
-    unmarked = [("FRA_FWMARK", 0), ("FRA_FWMASK", OUTBOUND)]
-    rule = [*_from_ports(*ports), *unmarked, ("FRA_PRIORITY", _EXEMPT_PORTS), ("FRA_GOTO", _SPECIFIC_ROUTES)]
-    fields = {"family": FAMILY[version], "action": _GOTO}
-    return Request(NEWRULE, CREATE | EXCL, fields, rule, _NO_IPV6 | _EXISTS)
+    unmarked = RuleKeywords(mark=0, mask=OUTBOUND)
+    rule = _from_ports(*ports) | unmarked | RuleKeywords(priority=_EXEMPT_PORTS, goto=_SPECIFIC_ROUTES)
+    return rule_request(NEWRULE, FAMILY[version], GO_TO, _NO_IPV6 | _EXISTS, **rule)
 
 
 def replies_of_backend(port: int, count: int, protocol: str) -> list[Callable[[int], Request]]:
@@ -244,18 +245,20 @@ def _server_rule(port: int, count: int, index: int, family: int, main: bool) -> 
     """``main``: the rule for the main table, which all links share. Otherwise the rule for this link."""
     rule = _from_ports("udp", port, port + count - 1)
     if main:
-        rule += [("FRA_PRIORITY", _SPECIFIC_ROUTES), *_MAIN_WITHOUT_DEFAULT_ROUTE]
+        rule |= RuleKeywords(priority=_SPECIFIC_ROUTES) | _MAIN_WITHOUT_DEFAULT_ROUTE
     else:
-        rule += [("FRA_PRIORITY", _INTERFACE_TABLE), ("FRA_TABLE", _REPLY_TABLE + index)]
-    return Request(NEWRULE, CREATE | EXCL, {"family": family, "action": _LOOKUP}, rule, _NO_IPV6 | _EXISTS)
+        rule |= RuleKeywords(priority=_INTERFACE_TABLE, table=_REPLY_TABLE + index)
+    return rule_request(NEWRULE, family, TO_TABLE, _NO_IPV6 | _EXISTS, **rule)
 
 
-def _source_rule(source: IPv4Address | IPv6Address, priority: int, attributes: Attributes) -> Request:
-    fields = {"family": FAMILY[source.version], "src_len": source.max_prefixlen, "action": _LOOKUP}
-    rule = [("FRA_SRC", str(source)), ("FRA_PRIORITY", priority), *attributes]
-    return Request(NEWRULE, CREATE | EXCL, fields, rule, _EXISTS)
+def _source_rule(
+    source: IPv4Address | IPv6Address, priority: int, keywords: RuleKeywords, action: int = TO_TABLE
+) -> Request:
+    rule = RuleKeywords(source=str(source), priority=priority) | keywords
+    family = FAMILY[source.version]
+    return rule_request(NEWRULE, family, action, _EXISTS, source_length=source.max_prefixlen, **rule)
 
 
-def _from_ports(protocol: str, first: int, last: int) -> list[tuple[str, Any]]:
+def _from_ports(protocol: str, first: int, last: int) -> RuleKeywords:
     ports = f"{min(first, _MAX_RULE_PORT)}:{min(last, _MAX_RULE_PORT)}"
-    return [("FRA_IP_PROTO", getattr(socket, f"IPPROTO_{protocol.upper()}")), ("FRA_SPORT_RANGE", ports)]
+    return RuleKeywords(ip_protocol=getattr(socket, f"IPPROTO_{protocol.upper()}"), source_ports=ports)

@@ -27,8 +27,10 @@ from tulle.host.dns.redirect_rules import MARK, NO_ROUTE, TABLE, PassTo, Scope
 from tulle.host.dns.resolv_conf import read
 from tulle.host.netlink import requests as netlink
 from tulle.host.netlink import sysctl
+from tulle.host.netlink.keywords import RuleKeywords
 from tulle.host.netlink.own_interfaces import RESOLVER_6
 from tulle.host.netlink.requests import Request, Rtnl
+from tulle.host.netlink.rule_requests import TO_TABLE, UNREACHABLE, rule_request
 from tulle.host.nftables import nft
 from tulle.host.nftables.nfnetlink import Message
 from tulle.networks.ipv6 import link_local_address
@@ -41,7 +43,6 @@ _EVERYTHING: dict[int, IPv4Network | IPv6Network] = {
     socket.AF_INET6: IPv6Network("::/0"),
 }
 _LAST_RESORT_TABLE = 6783
-_TO_TABLE, _UNREACHABLE = 1, 7  # the actions of an `ip rule`
 _UNCHANGED = frozenset({errno.EEXIST, errno.ENOENT, errno.ESRCH, errno.EAFNOSUPPORT})
 """Netlink errors to ignore: the route or rule is already as wanted, or the kernel has no IPv6."""
 
@@ -195,8 +196,9 @@ def suspend(is_suspended: bool) -> State:
 def fingerprint(resolver: IPv4Address) -> str:
     """A text that changes with what ``install`` adds to containers."""
     rules = redirect_rules.rules(resolver, IPv6Address("fe80::1"))
-    routes = [NO_ROUTE, _loopback_route(0), *_routing_rules(0, socket.AF_INET)]
-    routes += _routing_rules(0, socket.AF_INET6)
+    requests = [_loopback_route(0), *_routing_rules(0, socket.AF_INET), *_routing_rules(0, socket.AF_INET6)]
+    # The stored fingerprints were made from tuples. Another text would reinstall all redirects.
+    routes = [NO_ROUTE, *(replace(request, attributes=tuple(request.attributes)) for request in requests)]
     return hashlib.sha256(repr((rules, routes)).encode()).hexdigest()[:16]
 
 
@@ -243,19 +245,19 @@ def _prepare_ipv6(interface: Interface) -> IPv6Address | None:
         index = socket.if_nametoindex(interface.name)
         route = netlink.on_link_route(index, IPv6Network(RESOLVER_6))
         neighbour = netlink.permanent_neighbour(index, RESOLVER_6, interface.bridge_mac)
-        rtnl.send([route, neighbour, _loopback_route(netlink.NEWROUTE, ("RTA_OIF", index))])
+        rtnl.send([route, neighbour, _loopback_route(netlink.NEWROUTE, index)])
     return link_local_address(interface.mac)
 
 
-def _loopback_route(kind: int, *link: tuple[str, int]) -> Request:
+def _loopback_route(kind: int, link: int | None = None) -> Request:
     """Accept replies to ::1 from our interface, like ``route_localnet`` for IPv4.
 
     That is safe, as the kernel drops packets that arrive with this address. The metric identifies the route.
     """
     flags = netlink.CREATE | netlink.REPLACE if kind == netlink.NEWROUTE else 0
     fields = {"family": socket.AF_INET6, "dst_len": 128, "table": netlink.LOCAL_TABLE, "type": netlink.LOCAL}
-    attributes = (("RTA_DST", "::1"), ("RTA_PRIORITY", _LAST_RESORT_TABLE), *link)
-    return Request(kind, flags, fields, attributes, _UNCHANGED)
+    route = Request(kind, flags, fields, (), _UNCHANGED)
+    return netlink.extend_route(route, destination="::1", metric=_LAST_RESORT_TABLE, link=link)
 
 
 def _uses_ipv6() -> bool:
@@ -291,7 +293,7 @@ def _add_last_resort_routes(interface: str, families: list[int]) -> None:
 def _add_with_loopback_source(rtnl: Rtnl, route: Request) -> bool:
     """False if the loopback is down. That is so only in bare namespaces, where no query passes through."""
     try:
-        rtnl.send([replace(route, attributes=(*route.attributes, ("RTA_PREFSRC", str(NO_ROUTE))))])
+        rtnl.send([netlink.extend_route(route, source=str(NO_ROUTE))])
     except OSError as error:
         if error.errno != errno.EINVAL:
             raise
@@ -305,14 +307,13 @@ def _routing_rules(kind: int, family: int) -> Sequence[Request]:
 
     The first rule keeps the daemon's own queries (``MARK``) from taking that route.
     """
-    flags = netlink.CREATE | netlink.EXCL if kind == netlink.NEWRULE else 0
-
-    def rule(action: int, *attributes: tuple[str, object]) -> Request:
-        return Request(kind, flags, {"family": family, "action": action}, attributes, _UNCHANGED)
-
-    dns = (("FRA_DPORT_RANGE", "53:53"), ("FRA_TABLE", _LAST_RESORT_TABLE), ("FRA_PRIORITY", 32769))
+    dns = RuleKeywords(destination_ports="53:53", table=_LAST_RESORT_TABLE, priority=32769)
     return [
-        rule(_UNREACHABLE, ("FRA_FWMARK", MARK), ("FRA_PRIORITY", 32768)),
-        rule(_TO_TABLE, ("FRA_IP_PROTO", socket.IPPROTO_UDP), *dns),
-        rule(_TO_TABLE, ("FRA_IP_PROTO", socket.IPPROTO_TCP), *dns),
+        rule_request(kind, family, UNREACHABLE, _UNCHANGED, mark=MARK, priority=32768),
+        rule_request(
+            kind, family, TO_TABLE, _UNCHANGED, **RuleKeywords(ip_protocol=socket.IPPROTO_UDP) | dns
+        ),
+        rule_request(
+            kind, family, TO_TABLE, _UNCHANGED, **RuleKeywords(ip_protocol=socket.IPPROTO_TCP) | dns
+        ),
     ]

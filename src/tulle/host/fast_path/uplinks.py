@@ -1,8 +1,5 @@
 """Finds the uplink to a neighbour, and checks that the fast path may use it. Changes nothing."""
 
-import socket
-from ipaddress import ip_address
-
 import msgspec
 
 from tulle.datapath.tables import BY_ROUTE, Hop
@@ -11,7 +8,6 @@ from tulle.host.bpf.filters import Direction
 from tulle.host.bpf.hook_order import tc_filters
 from tulle.host.netlink import requests as netlink
 from tulle.host.netlink.requests import Rtnl
-from tulle.host.netlink.values import Route
 
 _ETHERNET, _NO_HEADER = 1, 0xFFFE  # ``ARPHRD_ETHER``, ``ARPHRD_NONE``
 _LINK_HEADERS = {
@@ -40,19 +36,8 @@ def link_to(rtnl: Rtnl, hop: Hop, port: int) -> int:
     has its address, and the local address unless the route chooses that (``BY_ROUTE``). Raises Unsuitable and
     OSError.
     """
-    remote = ip_address(hop.remote_ip)
-    fields = {
-        "family": netlink.FAMILY[remote.version],
-        "dst_len": remote.max_prefixlen,
-        "flags": netlink.FIB_MATCH,
-    }
-    packet = [("RTA_DST", hop.remote_ip), ("RTA_IP_PROTO", socket.IPPROTO_UDP), ("RTA_DPORT", port)]
-    if hop.local_ip != BY_ROUTE:
-        fields["src_len"] = remote.max_prefixlen
-        packet.append(("RTA_SRC", hop.local_ip))
-    route = rtnl.get(
-        netlink.Query(netlink.GETROUTE, 0, fields, packet, netlink.NO_ROUTE, decode=Route.decode)
-    )
+    source = None if hop.local_ip == BY_ROUTE else hop.local_ip
+    route = rtnl.get(netlink.find_udp_route(hop.remote_ip, port, source))
     if route is None:
         raise Unsuitable("there is no route to the peer")
     if not route.link:

@@ -10,7 +10,7 @@ import asyncio
 import errno
 from collections.abc import Iterator
 from ipaddress import IPv4Address, IPv6Address, ip_network
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from tulle.host.firewall.marks import PACKET
 from tulle.host.firewall.tables import UPLINKS, OwnTables
@@ -18,11 +18,12 @@ from tulle.host.netlink import requests as netlink
 from tulle.host.netlink.host_addresses import all_addresses
 from tulle.host.netlink.interfaces import has_ipv6
 from tulle.host.netlink.requests import Request, Rtnl
+from tulle.host.netlink.rule_requests import TO_TABLE, rule_request
 from tulle.host.netlink.values import RoutingRule
 from tulle.host.nftables import nft
 from tulle.host.nftables.expressions import IS_REPLY, TRANSLATED, bits, match, meta, put, tracked_destination
 from tulle.host.reconcile.reconciler import Difference
-from tulle.host.reconcile.routing_rules import KERNEL_PROTOCOL, OWN_TABLES, TO_TABLE
+from tulle.host.reconcile.routing_rules import KERNEL_PROTOCOL, OWN_TABLES
 
 MAX_ADDRESSES = 127
 _SHIFT = 24
@@ -30,14 +31,6 @@ _MASK = MAX_ADDRESSES << _SHIFT
 """The bits with the number of the address. Routing rules with this mask are tulle's."""
 # The chain "marked" sets the mark before routing, and "routed" clears it afterwards.
 _CHAINS = nft.Chain("marked", "prerouting", "filter", 310), nft.Chain("routed", "forward", "filter", -300)
-_OTHER_SELECTORS = (
-    "FRA_FWMARK",
-    "FRA_OIFNAME",
-    "FRA_DST",
-    "FRA_IP_PROTO",
-    "FRA_SPORT_RANGE",
-    "FRA_DPORT_RANGE",
-)
 _NOT_SUPPRESSED = 0xFFFFFFFF  # the kernel's value for a rule without ``suppress_prefixlength``
 
 Address = IPv4Address | IPv6Address
@@ -54,21 +47,24 @@ class _Copy(NamedTuple):
 
     @classmethod
     def of(cls, rule: RoutingRule, mark: int) -> _Copy:
-        suppressed = rule.attributes.get("FRA_SUPPRESS_PREFIXLEN", _NOT_SUPPRESSED)
-        return cls(rule.family, rule.priority, rule.table, suppressed, mark)
+        suppressed = rule.attributes["suppress_prefix"]
+        prefix = _NOT_SUPPRESSED if suppressed is None else suppressed
+        return cls(rule.family, rule.priority, rule.table, prefix, mark)
 
-    def request(self, kind: int, flags: int, bridge: str = "") -> Request:
-        attributes: list[tuple[str, Any]] = [
-            ("FRA_PRIORITY", self.priority),
-            ("FRA_TABLE", self.table),
-            ("FRA_SUPPRESS_PREFIXLEN", self.suppressed_prefix),
-            ("FRA_FWMARK", self.mark),
-            ("FRA_FWMASK", _MASK),
-            *([("FRA_IIFNAME", bridge)] if bridge else []),
-            *([("FRA_PROTOCOL", KERNEL_PROTOCOL)] if kind == netlink.NEWRULE else []),
-        ]
-        fields = {"family": self.family, "action": TO_TABLE}
-        return Request(kind, flags, fields, attributes, frozenset({errno.EEXIST, errno.ENOENT}))
+    def request(self, kind: int, bridge: str | None = None) -> Request:
+        return rule_request(
+            kind,
+            self.family,
+            TO_TABLE,
+            frozenset({errno.EEXIST, errno.ENOENT}),
+            priority=self.priority,
+            table=self.table,
+            suppress_prefix=self.suppressed_prefix,
+            mark=self.mark,
+            mask=_MASK,
+            incoming=bridge,
+            origin=KERNEL_PROTOCOL if kind == netlink.NEWRULE else None,
+        )
 
 
 class SourceRouting:
@@ -109,13 +105,10 @@ class SourceRouting:
         marks, wanted, actual = _read()
         if not self._is_wanted:
             marks, wanted = {}, set()
-        flags = netlink.CREATE | netlink.EXCL
         with Rtnl() as rtnl:
-            rtnl.send(
-                [copy.request(netlink.NEWRULE, flags, self._bridge) for copy in sorted(wanted - actual)]
-            )
+            rtnl.send([copy.request(netlink.NEWRULE, self._bridge) for copy in sorted(wanted - actual)])
             self._table.write(UPLINKS.commands(_CHAINS, _rules(self._bridge, marks) if marks else ()))
-            rtnl.send([copy.request(netlink.DELRULE, 0) for copy in actual - wanted])
+            rtnl.send([copy.request(netlink.DELRULE) for copy in actual - wanted])
         self._marks = marks
 
 
@@ -123,7 +116,7 @@ def remove_routing_rules() -> None:
     """Blocking. Raises OSError."""
     _, _, actual = _read()
     with Rtnl() as rtnl:
-        rtnl.send([copy.request(netlink.DELRULE, 0) for copy in actual])
+        rtnl.send([copy.request(netlink.DELRULE) for copy in actual])
 
 
 def _read() -> tuple[dict[Address, int], set[_Copy], set[_Copy]]:
@@ -145,13 +138,15 @@ def _read() -> tuple[dict[Address, int], set[_Copy], set[_Copy]]:
 
 def _selects_by_source(rule: RoutingRule) -> bool:
     """Whether a rule of the administrator chooses a table for all packets of the host from some addresses."""
+    has = rule.attributes
     return (
         bool(rule.source_length)
         and rule.action == TO_TABLE
         and not rule.flags
         and rule.table not in OWN_TABLES
         and rule.incoming in ("", "lo")
-        and not any(map(rule.attributes.get, _OTHER_SELECTORS))
+        and not (has["mark"] or has["outgoing"] or has["destination"])
+        and not (has["ip_protocol"] or has["source_ports"] or has["destination_ports"])
     )
 
 

@@ -8,8 +8,6 @@ On each network, one MAC address stands for the IP layer of every other host: ``
 network's number. So the eBPF programs choose the host by these maps, not by the MAC address.
 """
 
-import errno
-import socket
 from collections.abc import Callable, Container, Mapping
 from ipaddress import IPv4Address, IPv4Network, IPv6Network
 from typing import Any, ClassVar, NamedTuple
@@ -20,15 +18,14 @@ from tulle.datapath.tables import SHORT_IDS, ShortId
 from tulle.host.bpf.map import Codec, Layout, Map, number
 from tulle.host.netlink import interfaces
 from tulle.host.netlink import requests as netlink
-from tulle.host.netlink.requests import Request, Rtnl
+from tulle.host.netlink.requests import Rtnl
+from tulle.host.netlink.values import NUD_NOARP
 
 GATEWAY_MAC = "76:6e:00:00:00:00"
 """Packets for the gateway have this MAC address on the bridge."""
 NOBODY = ShortId(SHORT_IDS)
 """No host has this id, so the kernel drops the packets."""
 _MAPPED = bytes(10) + b"\xff\xff"  # the prefix of IPv4 addresses that are mapped to IPv6
-_STATIC, _OF_BRIDGE = 0x40, 0x04
-"""``NUD_NOARP`` and ``NTF_MASTER``: a static entry in the bridge's forwarding table."""
 
 
 def is_gateway(mac: bytes) -> bool:
@@ -155,15 +152,7 @@ class GatewayEntry(msgspec.Struct, frozen=True):
         if not bridge:
             return ""
         found = rtnl.get(netlink.find_bridge_entry(bridge, GATEWAY_MAC))
-        return "was removed" if found is None or not found.state & _STATIC else ""
+        return "was removed" if found is None or not found.state & NUD_NOARP else ""
 
     def restore(self, rtnl: Rtnl) -> None:
-        fields = {
-            "family": socket.AF_BRIDGE,
-            "ifindex": interfaces.index_of(self.vxlan) or 0,
-            "state": _STATIC,
-            "flags": _OF_BRIDGE,
-        }
-        entry = [("NDA_LLADDR", GATEWAY_MAC)]
-        flags = netlink.CREATE | netlink.REPLACE
-        rtnl.send([Request(netlink.NEWNEIGH, flags, fields, entry, frozenset({errno.ENODEV}))])
+        rtnl.send([netlink.static_bridge_entry(interfaces.index_of(self.vxlan) or 0, GATEWAY_MAC)])

@@ -1,9 +1,9 @@
 """Reads and changes network interfaces (links, as in ``ip link``), addresses, routes, rules and conntrack
 entries through netlink.
 
-``encoding`` and ``netlink_socket`` implement the protocol, ``requests`` builds the messages, and ``values``
-has the types of the responses. A socket belongs to the network namespace of the thread that created it.
-Requests block; ``notifications`` are read in the event loop.
+``encoding`` and ``netlink_socket`` implement the protocol. ``requests`` and ``rule_requests`` build the
+messages from typed ``keywords``, and ``values`` has the types of the responses. A socket belongs to the
+network namespace of the thread that created it. Requests block; ``notifications`` are read in the event loop.
 
 - Interfaces: ``links``, ``link_events``, ``interfaces``, ``own_interfaces``, ``aliases``, ``link_reach``,
   ``qdiscs``.

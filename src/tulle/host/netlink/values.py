@@ -6,15 +6,15 @@ Addresses are text, because most are only compared. An attribute that the kernel
 import socket
 from collections.abc import Mapping
 from ipaddress import IPv4Address, IPv4Interface, IPv4Network, IPv6Interface, IPv6Network
-from typing import Any, Self
+from typing import Any, Self, cast
 
 import msgspec
 
-from tulle.host.netlink.encoding import ATTRIBUTES, Decoded, Response
+from tulle.host.netlink.encoding import Decoded, Response
+from tulle.host.netlink.keywords import RULE_ATTRIBUTES, BridgeOption, PortOption, RuleKeywords
 
 IFF_UP, IFF_NOARP, _IFF_LOWER_UP = 0x1, 0x80, 0x10000
-NUD_PERMANENT = 0x80
-_RULE_ATTRIBUTES = [name for name in ATTRIBUTES if name.startswith("FRA_")]
+NUD_NOARP, NUD_PERMANENT = 0x40, 0x80
 _NOTHING = Decoded(b"")
 
 
@@ -72,22 +72,22 @@ class Link(msgspec.Struct, frozen=True):
         return bool(self.flags & _IFF_LOWER_UP)
 
     def option(self, name: str) -> Any:
-        """An option of its ``kind``, such as "IFLA_VXLAN_PORT"; None if this kernel lacks it."""
+        """An option of its ``kind``; None if this kernel lacks it."""
         return Decoded(self.encoded_options).get_attr(name)
 
-    def other_options(self, wanted: Mapping[str, int]) -> dict[str, int]:
+    def other_options(self, wanted: Mapping[BridgeOption, int]) -> dict[BridgeOption, int]:
         """The ``wanted`` options of its ``kind`` that have another value."""
         return _different(wanted, self.encoded_options)
 
-    def other_port_options(self, wanted: Mapping[str, int]) -> dict[str, int]:
+    def other_port_options(self, wanted: Mapping[PortOption, int]) -> dict[PortOption, int]:
         """The ``wanted`` options that have another value in its bridge."""
         other = _different(wanted, self.encoded_port_options)
         if not self.has_carrier:  # the bridge itself disables such a port, and enables it again
-            other.pop("IFLA_BRPORT_STATE", None)
+            other.pop(PortOption.STATE, None)
         return other
 
 
-def _different(wanted: Mapping[str, int], encoded: bytes) -> dict[str, int]:
+def _different[Option: str](wanted: Mapping[Option, int], encoded: bytes) -> dict[Option, int]:
     """Options that this kernel does not know are ignored."""
     found = Decoded(encoded) if wanted else _NOTHING
     return {name: value for name, value in wanted.items() if found.get_attr(name) not in (None, value)}
@@ -199,7 +199,7 @@ class Neighbour(msgspec.Struct, frozen=True):
 
 
 class RoutingRule(msgspec.Struct, frozen=True):
-    """An ``ip rule``. ``attributes`` has all that the kernel has listed, by names such as "FRA_OIFNAME"."""
+    """An ``ip rule``. ``attributes`` has all keywords, with None for those that the kernel omits."""
 
     family: int
     source_length: int
@@ -212,22 +212,22 @@ class RoutingRule(msgspec.Struct, frozen=True):
     incoming: str
     mark: int
     mask: int
-    attributes: Mapping[str, Any]
+    attributes: RuleKeywords
 
     @classmethod
     def decode(cls, found: Response) -> Self:
-        listed = {name: value for name in _RULE_ATTRIBUTES if (value := found.get_attr(name)) is not None}
+        listed = {keyword: found.get_attr(name) for keyword, name in RULE_ATTRIBUTES.items()}
         return cls(
             found["family"],
             found["src_len"],
             found["dst_len"],
             found["action"],
             found["flags"],
-            listed.get("FRA_PRIORITY", 0),
-            listed.get("FRA_TABLE", 0),
-            listed.get("FRA_SRC", ""),
-            listed.get("FRA_IIFNAME", ""),
-            listed.get("FRA_FWMARK", 0),
-            listed.get("FRA_FWMASK", 0),
-            listed,
+            listed["priority"] or 0,
+            listed["table"] or 0,
+            listed["source"] or "",
+            listed["incoming"] or "",
+            listed["mark"] or 0,
+            listed["mask"] or 0,
+            cast(RuleKeywords, listed),
         )

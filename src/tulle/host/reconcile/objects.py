@@ -15,11 +15,9 @@ from tulle.host.bpf import filters
 from tulle.host.bpf.filters import Direction
 from tulle.host.netlink import interfaces, sysctl
 from tulle.host.netlink import requests as netlink
+from tulle.host.netlink.keywords import BridgeOption, PortOption
 from tulle.host.netlink.requests import Request, Rtnl
 from tulle.host.netlink.values import IFF_NOARP, IFF_UP, Link
-
-_PORT_STATE = "IFLA_BRPORT_STATE"
-"""The bridge itself disables a port without a carrier, and enables it again."""
 
 
 class KernelObject(Protocol):
@@ -63,8 +61,8 @@ class DesiredLink(msgspec.Struct, frozen=True):
     mtu: int | None = None
     mac: str | None = None
     master: str | None = None
-    options: Mapping[str, int] = msgspec.field(default_factory=dict)
-    port: Mapping[str, int] = msgspec.field(default_factory=dict)
+    options: Mapping[BridgeOption, int] = msgspec.field(default_factory=dict)
+    port: Mapping[PortOption, int] = msgspec.field(default_factory=dict)
     kind: ClassVar[str] = "link"
 
     def __str__(self) -> str:
@@ -80,7 +78,9 @@ class DesiredLink(msgspec.Struct, frozen=True):
         if found is None or not changes:
             return
         if self.port:
-            options = {key: value for key, value in self.port.items() if key != _PORT_STATE}
+            # The bridge itself disables a port without a carrier, and enables it again.
+            options = dict(self.port)
+            options.pop(PortOption.STATE, None)
             changes.append(netlink.port_options(found.index, options))
         if found.name != self.name:  # Linux before 6.2 renames only devices that are down
             changes.insert(0, netlink.set_link(found.index, up=False))
@@ -98,14 +98,13 @@ class DesiredLink(msgspec.Struct, frozen=True):
         wrong: list[tuple[str, Request]] = []
         if found.name != self.name:
             text = f"was renamed to {found.name}"
-            wrong.append((text, netlink.set_link(index, [("IFLA_IFNAME", self.name)])))
-        for key, actual, wanted, text in (
-            ("IFLA_ADDRESS", found.mac, self.mac, "had another MAC address"),
-            ("IFLA_MASTER", found.master, master or None, "was not on its bridge"),
-            ("IFLA_MTU", found.mtu, self.mtu, "had another MTU"),
-        ):
-            if wanted is not None and actual != wanted:
-                wrong.append((text, netlink.set_link(index, [(key, wanted)])))
+            wrong.append((text, netlink.set_link(index, name=self.name)))
+        if self.mac not in (None, found.mac):
+            wrong.append(("had another MAC address", netlink.set_link(index, mac=self.mac)))
+        if master and found.master != master:
+            wrong.append(("was not on its bridge", netlink.set_link(index, master=master)))
+        if self.mtu not in (None, found.mtu):
+            wrong.append(("had another MTU", netlink.set_link(index, mtu=self.mtu)))
         if options := found.other_options(self.options):
             wrong.append(("had other options", netlink.bridge_options(index, options)))
         if port := found.other_port_options(self.port):

@@ -9,15 +9,16 @@ import errno
 import socket
 from collections.abc import Iterator
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network
-from typing import Any, ClassVar
+from typing import ClassVar
 
 import msgspec
 
 from tulle.host.netlink import requests as netlink
+from tulle.host.netlink.keywords import RuleKeywords
 from tulle.host.netlink.requests import Request, Rtnl
+from tulle.host.netlink.rule_requests import GO_TO, TO_TABLE, UNREACHABLE, delete_rule, rule_request
 from tulle.host.netlink.values import RoutingRule
 
-TO_TABLE, _GO_TO, _UNREACHABLE = 1, 2, 7  # the actions of a rule (FR_ACT_*)
 KERNEL_PROTOCOL = 2
 """systemd-networkd removes all foreign rules and routes, except those with the protocol ``kernel``
 (``manager_mark_routing_policy_rules`` and ``manager_mark_routes`` in systemd 255's src/network)."""
@@ -29,19 +30,6 @@ OWN_TABLES = range(6783, 6790)
 """All tulle routing tables."""
 _FORMER_MARKS = range(0x74756D, 0x747571)
 """Early versions compared these as a whole; see ``host.firewall.marks``."""
-_OTHER_PACKETS = ("FRA_FWMARK", "FRA_OIFNAME", "FRA_L3MDEV")
-"""Selectors of rules that are not for packets from or to containers."""
-_SELECTORS = (
-    "FRA_IIFNAME",
-    "FRA_SRC",
-    "FRA_DST",
-    "FRA_FWMARK",
-    "FRA_FWMASK",
-    "FRA_IP_PROTO",
-    "FRA_SPORT_RANGE",
-    "FRA_DPORT_RANGE",
-)
-_COPIED = (*_SELECTORS, "FRA_TABLE", "FRA_GOTO", "FRA_PRIORITY", "FRA_PROTOCOL")
 
 
 class Rule(msgspec.Struct, frozen=True):
@@ -66,7 +54,7 @@ class Rule(msgspec.Struct, frozen=True):
 
     def is_(self, found: RoutingRule) -> bool:
         """Whether the kernel's rule ``found`` is this one. Its priority does not matter."""
-        same = all(found.attributes.get(key) == value for key, value in self._attributes().items())
+        same = all(value in (None, found.attributes.get(key)) for key, value in self._keywords().items())
         return same and found.action == self._action
 
     def has_same_mark(self, found: RoutingRule) -> bool:
@@ -78,38 +66,38 @@ class Rule(msgspec.Struct, frozen=True):
 
     def addition(self, priority: int, last: int, family: int) -> Request:
         """The request that adds it. ``last``: the priority of the last one of our rules."""
-        attributes = self._attributes() | {"FRA_PRIORITY": priority}
-        if self.table is None:
-            attributes["FRA_GOTO"] = last
-        fields = {
-            "family": family,
-            "src_len": self.source.max_prefixlen if self.source else 0,
-            "dst_len": self.destination.prefixlen if self.destination else 0,
-            "action": self._action,
-        }
-        flags = netlink.CREATE | netlink.EXCL
-        return Request(netlink.NEWRULE, flags, fields, list(attributes.items()), frozenset({errno.EEXIST}))
+        return rule_request(
+            netlink.NEWRULE,
+            family,
+            self._action,
+            frozenset({errno.EEXIST}),
+            source_length=self.source.max_prefixlen if self.source else 0,
+            destination_length=self.destination.prefixlen if self.destination else 0,
+            **self._keywords() | RuleKeywords(priority=priority, goto=last if self.table is None else None),
+        )
 
     @property
     def _action(self) -> int:
         if self.refused:
-            return _UNREACHABLE
-        return _GO_TO if self.table is None else TO_TABLE
+            return UNREACHABLE
+        return GO_TO if self.table is None else TO_TABLE
 
-    def _attributes(self) -> dict[str, Any]:
-        ports = {"FRA_SPORT_RANGE": self.source_port, "FRA_DPORT_RANGE": self.destination_port}
-        ranges = {key: f"{port}:{port}" for key, port in ports.items() if port is not None}
-        attributes = ranges | {
-            "FRA_SRC": str(self.source) if self.source else None,
-            "FRA_DST": str(self.destination.network_address) if self.destination else None,
-            "FRA_IP_PROTO": socket.IPPROTO_UDP if ranges else self.protocol,
-            "FRA_IIFNAME": self.incoming,
-            "FRA_FWMARK": self.mark,
-            "FRA_FWMASK": None if self.mark is None else self.mask,
-            "FRA_TABLE": self.table,
-            "FRA_PROTOCOL": KERNEL_PROTOCOL,
-        }
-        return {key: value for key, value in attributes.items() if value is not None}
+    def _keywords(self) -> RuleKeywords:
+        source_ports, destination_ports = (
+            None if port is None else f"{port}:{port}" for port in (self.source_port, self.destination_port)
+        )
+        return RuleKeywords(
+            source_ports=source_ports,
+            destination_ports=destination_ports,
+            source=str(self.source) if self.source else None,
+            destination=str(self.destination.network_address) if self.destination else None,
+            ip_protocol=socket.IPPROTO_UDP if source_ports or destination_ports else self.protocol,
+            incoming=self.incoming,
+            mark=self.mark,
+            mask=None if self.mark is None else self.mask,
+            table=self.table,
+            origin=KERNEL_PROTOCOL,
+        )
 
 
 class RoutingRules(msgspec.Struct, frozen=True):
@@ -150,11 +138,11 @@ class RoutingRules(msgspec.Struct, frozen=True):
         for found in filter(self._is_ours, listed):
             same = wanted.get(found.priority)
             if same is None or not same.is_(found):
-                rtnl.send([_removal(found)])
+                rtnl.send([delete_rule(found)])
 
     def remove(self, rtnl: Rtnl) -> None:
         """Remove all our rules, including the rules of other versions."""
-        rtnl.send([_removal(found) for found in self._list(rtnl) if self._is_ours(found)])
+        rtnl.send([delete_rule(found) for found in self._list(rtnl) if self._is_ours(found)])
 
     def captured_marks(self, rtnl: Rtnl) -> Iterator[tuple[int, int]]:
         """The marks in other processes' rules that also match one of our rules, so that our rule captures
@@ -185,11 +173,6 @@ def _must_follow_ours(found: RoutingRule) -> bool:
         return False
     if found.table in (netlink.LOCAL_TABLE, *OWN_TABLES):
         return False
-    return bool(found.flags & _INVERTED) or not any(map(found.attributes.get, _OTHER_PACKETS))
-
-
-def _removal(found: RoutingRule) -> Request:
-    fields = {"family": found.family, "action": found.action}
-    fields |= {"src_len": found.source_length, "dst_len": found.destination_length}
-    attributes = [(key, found.attributes[key]) for key in _COPIED if key in found.attributes]
-    return Request(netlink.DELRULE, 0, fields, attributes, frozenset({errno.ENOENT}))
+    # Rules with these selectors are not for packets from or to containers.
+    is_for_others = found.mark or found.attributes["outgoing"] or found.attributes["l3mdev"]
+    return bool(found.flags & _INVERTED) or not is_for_others

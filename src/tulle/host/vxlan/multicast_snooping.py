@@ -20,6 +20,7 @@ from tulle.host.concurrency.checks import Check
 from tulle.host.containers.bridge import restart_snooping
 from tulle.host.netlink import interfaces, sysctl
 from tulle.host.netlink import requests as netlink
+from tulle.host.netlink.keywords import BridgeOption
 from tulle.host.netlink.netlink_socket import DUMP, NetlinkSocket
 from tulle.host.netlink.notifications import MEMBERSHIPS, ROUTING, Notifications, attributes, messages
 from tulle.host.netlink.own_interfaces import bridge_index
@@ -161,7 +162,7 @@ def _attributes_of(bridge: int, responses: Iterator[bytes]) -> Iterator[tuple[in
 
 def _why_unknown(bridge: str, link: Link) -> str:
     """Why the bridge does not know all group members; "" if it does."""
-    if not link.option("IFLA_BR_MCAST_SNOOPING"):
+    if not link.option(BridgeOption.SNOOPING):
         return _STOPPED
     if sysctl.read(f"ipv6/conf/{bridge}/disable_ipv6") == "1":
         return "IPv6 is turned off on its bridge, so it cannot query group members"

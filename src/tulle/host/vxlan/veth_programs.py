@@ -21,6 +21,7 @@ from tulle.host.concurrency.checks import Check
 from tulle.host.containers.bridge import OPEN_PORT
 from tulle.host.maps.veth_egress import VethEgress
 from tulle.host.netlink import interfaces
+from tulle.host.netlink.keywords import PortOption
 from tulle.host.netlink.link_events import (
     FilterChanged,
     LinkChanged,
@@ -40,7 +41,7 @@ from tulle.host.reconcile.objects import DesiredLink, KernelObject, TcProgram
 DEBOUNCE = 1.0
 """Seconds until the fallback installs the programs on a veth that still lacks them."""
 
-_PORT_OPTIONS = OPEN_PORT | {"IFLA_BRPORT_ISOLATED": 0}
+_PORT_OPTIONS = OPEN_PORT | {PortOption.ISOLATED: 0}
 
 
 class _VethState(msgspec.Struct):

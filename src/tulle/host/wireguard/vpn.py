@@ -162,4 +162,4 @@ class _Routes:
     def _addition(self, address: _Address) -> Request:
         index = interfaces.index_of(self.device) or 0
         route = netlink.on_link_route(index, ip_network(address), table=self.table)
-        return Request(route.kind, route.flags, route.fields, [*route.attributes, ("RTA_PRIORITY", METRIC)])
+        return netlink.extend_route(route, metric=METRIC)

@@ -2,6 +2,7 @@ import socket
 import struct
 
 from tulle.host.containers.bridge import OPEN_PORT
+from tulle.host.netlink.keywords import PortOption
 from tulle.host.netlink.link_events import (
     FilterChanged,
     LinkChanged,
@@ -51,7 +52,7 @@ def test_ports_to_which_a_bridge_does_not_forward_everything() -> None:
         (event,) = link_events(struct.pack("=IHHII", 16 + len(body), NEWLINK, 0, 0, 0) + body)
         assert isinstance(event, PortChanged)
         assert (event.link.index, event.link.name) == (4, "tl0123456789ab")
-        return not event.link.other_port_options(OPEN_PORT | {"IFLA_BRPORT_ISOLATED": 0})
+        return not event.link.other_port_options(OPEN_PORT | {PortOption.ISOLATED: 0})
 
     assert is_open(True, state=3, learning=1, flood=1, isolated=0)
     assert is_open(False, state=0, learning=1), "the container's end is down"

@@ -17,24 +17,24 @@ from tulle.host.containers.bridge import OPEN_PORT, TRANSPORT_PORT
 from tulle.host.dns import redirect_setup
 from tulle.host.firewall import marks
 from tulle.host.netlink import requests as netlink
-from tulle.host.netlink.encoding import ATTRIBUTES, Decoded, Response
+from tulle.host.netlink.encoding import Decoded, Response
+from tulle.host.netlink.keywords import BridgeOption, LinkKeywords, PortOption
 from tulle.host.netlink.netlink_socket import encode
 from tulle.host.netlink.requests import Request
 from tulle.host.vxlan import device
 
 MESSAGES = {16: ifinfmsg, 20: ifaddrmsg, 24: rtmsg, 28: ndmsg, 32: fibmsg, 36: tcmsg, 88: nsidmsg}
-PEER = {"attrs": [("IFLA_IFNAME", "tulle0"), ("IFLA_ADDRESS", "76:6f:01:02:03:04"), ("IFLA_NET_NS_FD", 7)]}
-VETH = {"attrs": [("IFLA_INFO_KIND", "veth"), ("IFLA_INFO_DATA", {"attrs": [("VETH_INFO_PEER", PEER)]})]}
-BRIDGE = {name: 7 for name in ATTRIBUTES if name.startswith("IFLA_BR_")}
+PEER = LinkKeywords(name="tulle0", mac="76:6f:01:02:03:04", namespace_fd=7)
+BRIDGE = dict.fromkeys(BridgeOption, 7)
 REQUESTS = [
-    netlink.new_link([("IFLA_IFNAME", "tl1"), ("IFLA_MTU", 1376), ("IFLA_LINKINFO", VETH)]),
-    netlink.set_named_link("tl1", [("IFLA_IFALIAS", "a name"), ("IFLA_MASTER", 3)], up=True),
-    netlink.set_link(9, [("IFLA_MTU", 1300), ("IFLA_GSO_MAX_SIZE", 65536)], up=False),
+    netlink.create_veth(PEER, name="tl1", mtu=1376),
+    netlink.set_named_link("tl1", alias="a name", master=3, up=True),
+    netlink.set_link(9, mtu=1300, gso_max_size=65536, up=False),
     netlink.delete_link(9),
     netlink.delete_named_link("tl1"),
     netlink.get_link("tl1", 5),
     netlink.bridge_options(9, BRIDGE),
-    netlink.port_options(9, OPEN_PORT | TRANSPORT_PORT | {"IFLA_BRPORT_ISOLATED": 0}),
+    netlink.port_options(9, OPEN_PORT | TRANSPORT_PORT | {PortOption.ISOLATED: 0}),
     netlink.early_filter_hooks(9),
     netlink.add_address(9, IPv4Interface("10.32.0.1/12"), label="tulle:1"),
     netlink.add_address(9, IPv6Interface("fd00::1/64")),
@@ -50,7 +50,7 @@ REQUESTS = [
     netlink.find_bridge_entry(9, "76:6f:01:02:03:04"),
     netlink.own_namespace(),
     device._new_device("tulle-vxlan", 6784),
-    redirect_setup._loopback_route(netlink.NEWROUTE, ("RTA_OIF", 9)),
+    redirect_setup._loopback_route(netlink.NEWROUTE, 9),
     *redirect_setup._routing_rules(netlink.NEWRULE, socket.AF_INET),
     *redirect_setup._routing_rules(netlink.DELRULE, socket.AF_INET6),
     *(rule.addition(100, 200, socket.AF_INET) for rule in marks.rules("tulle", 6784)),

@@ -83,15 +83,13 @@ class NodeRoutes(msgspec.Struct, frozen=True):
         return "" if _read(rtnl, self.table) == self._wanted() else "were changed"
 
     def restore(self, rtnl: Rtnl) -> None:
-        existing, link = _read(rtnl, self.table), ("RTA_OIF", interfaces.index_of(self.bridge) or 0)
+        existing, link = _read(rtnl, self.table), interfaces.index_of(self.bridge) or 0
         obsolete = existing.keys() - self.next_hops.keys()
         requests = [_route(netlink.DELROUTE, self.table, address) for address in obsolete]
         for address, (next_hop, source) in self._wanted().items() - existing.items():
             route = _route(netlink.NEWROUTE, self.table, address)
-            attributes = [*route.attributes, ("RTA_GATEWAY", str(next_hop)), link]
-            if source:
-                attributes.append(("RTA_PREFSRC", source))
-            requests.append(replace(route, flags=netlink.CREATE | netlink.REPLACE, attributes=attributes))
+            route = netlink.extend_route(route, gateway=str(next_hop), link=link, source=source or None)
+            requests.append(replace(route, flags=netlink.CREATE | netlink.REPLACE))
         rtnl.send(requests)
 
     def _wanted(self) -> dict[IPv4Address, tuple[IPv4Address, str]]:
@@ -239,5 +237,5 @@ def _read(rtnl: Rtnl, table: int) -> dict[IPv4Address, tuple[IPv4Address, str]]:
 def _route(kind: int, table: int, address: IPv4Address) -> Request:
     """The next hop is on-link, because the bridge may not have its own address yet."""
     fields = {"family": socket.AF_INET, "dst_len": 32, "proto": KERNEL_PROTOCOL, "type": _UNICAST}
-    attributes = [("RTA_DST", str(address)), ("RTA_TABLE", table)]
-    return Request(kind, 0, fields | {"flags": _ONLINK if kind == netlink.NEWROUTE else 0}, attributes)
+    route = Request(kind, 0, fields | {"flags": _ONLINK if kind == netlink.NEWROUTE else 0}, ())
+    return netlink.extend_route(route, destination=str(address), table=table)
