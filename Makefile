@@ -16,7 +16,7 @@ unexport PYTHONDONTWRITEBYTECODE
 # All targets are commands.
 .PHONY: $(shell sed -nE 's/^([a-z0-9-]+):.*/\1/p' Makefile)
 
-COMMON_TARGETS := install|demo|demo-docker|test|unit|lint|format|test-slow|deb|docs|help-all
+COMMON_TARGETS := install|upgrade|demo|demo-docker|test|unit|lint|format|test-slow|deb|docs|help-all
 
 help:
 	@$(MAKE) --no-print-directory help-all | grep -E '^  make ($(COMMON_TARGETS)) '
@@ -28,6 +28,9 @@ help-all: ## list all targets
 
 install: ## build the Debian package for this machine, and install it (as root)
 	@scripts/install
+
+upgrade: ## check who would lose access, and upgrade this host and HOSTS="root@192.0.2.7 ..."; OPTIONS=--check (as root)
+	@scripts/upgrade $(OPTIONS) $(HOSTS)
 
 ##@ Demos
 

@@ -14,6 +14,7 @@ import yaml
 
 from systems.stack import guide as stack_guide
 from testlib import quick_start
+from tulle import __version__
 from tulle.cli.reference import context_of
 from tulle.host.firewall import marks
 from tulle.mesh.releases import OLDEST_PEER_NAME
@@ -70,8 +71,7 @@ def test_the_quick_starts_services_start_again_after_a_reboot() -> None:
 def test_the_latest_release_has_its_upgrade_and_downgrade_commands() -> None:
     """The suites that run them are not part of CI."""
     changelog = ROOT / "CHANGELOG.md"
-    new, *_ = re.findall(r"^## \[?([\d.]+)", changelog.read_text(), re.MULTILINE)
-    assert f"upgrade ./tulle_{new}_amd64.deb" in "".join(blocks(changelog, "sh"))
+    assert f"upgrade ./tulle_{__version__}_amd64.deb" in "".join(blocks(changelog, "sh"))
     assert f"./tulle_{OLDEST_PEER_NAME}.0_amd64.deb" in "".join(blocks(ROOT / "docs" / "upgrades.md", "sh"))
 
 

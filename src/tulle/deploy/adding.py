@@ -13,6 +13,7 @@ the remote shell, and ``$settings`` is the path of its settings file.
 """
 
 import json
+import shlex
 import threading
 import time
 from collections.abc import Collection, Mapping
@@ -22,11 +23,12 @@ import msgspec
 
 from tulle.api.client import Client
 from tulle.config.shared_options import PORT_LIMITS, as_settings
+from tulle.deploy.checking import has_checks, run_checks
 from tulle.deploy.new_host_problems import new_host_problems
 from tulle.deploy.package import Package
 from tulle.deploy.ssh import Failed, Lost, Shell
 from tulle.deploy.survey import PROGRAM, Survey, check, survey
-from tulle.deploy.upgrading import Outcome, ReportStep, upgrade, wait_for_dpkg
+from tulle.deploy.upgrading import Outcome, ReportStep, package_for, upgrade, wait_for_dpkg
 from tulle.deploy.workplace import CLEANUP_TIMEOUT, workplace
 from tulle.errors import UserError
 from tulle.host.sockets.socket_addresses import is_own_address
@@ -229,6 +231,11 @@ def _update(
         return Outcome("connected already", modified=False)
     with _UPGRADES:
         cluster.check()
+        if has_checks(package, host) and run_checks(shell, package_for(host, package), host).findings:
+            raise UserError(
+                f"it is connected already, but its upgrade would change who has access; `tulle host upgrade"
+                f" --check {shlex.quote(shell.name)}` shows how"
+            )
         done = upgrade(shell, package, host, report_step)
     return done._replace(text=f"connected already; {done.text}" if done.text else "connected already")
 

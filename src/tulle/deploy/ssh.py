@@ -200,7 +200,9 @@ class Caller(NamedTuple):
         agent = environment.get(_AGENT) or _inherited_agent(os.getppid())
         name = environment.get("SUDO_USER", "root")
         command = environment.get("SUDO_COMMAND", "").split(" ")[0]
-        if os.geteuid() or name == "root" or os.path.basename(command) != os.path.basename(sys.argv[0]):
+        is_tulle = os.path.basename(command) == os.path.basename(sys.argv[0])
+        is_own_python = os.path.abspath(command) == sys.executable  # as for an unpacked package
+        if os.geteuid() or name == "root" or not (is_tulle or is_own_python):
             return cls(None, agent=agent)
         user = find_user(name)
         return cls(name, user.uid, user.gid, user.home, user.groups, agent)

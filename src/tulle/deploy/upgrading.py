@@ -43,14 +43,7 @@ def upgrade(
     ``report_step`` is called with each step. ``allow_downgrade``: even if the host has a newer version.
     Raises UserError if the host cannot be upgraded, or does not come back.
     """
-    # ``report`` is None while no daemon responds. A failing service may be cured by another version.
-    if host.report is None and not host.is_failing:
-        if host.has_daemon:
-            raise UserError("the daemon runs in a container there; run it again with the new image")
-        raise UserError("no daemon runs there; `tulle host add` installs and starts one")
-    _refuse_skipping(host, package)
-    package = package.for_host(host.machine, host.format)
-    check(host, package)
+    package = package_for(host, package)
     keeps_newer = version_numbers(host.version) > version_numbers(package.version) and not allow_downgrade
     if host.report is None and (keeps_newer or host.version == package.version):
         raise UserError(f"its daemon does not start with version {host.version}; see `tulle logs` there")
@@ -84,6 +77,19 @@ def upgrade(
         back = f"`tulle host upgrade {kept}`" if kept else "install its package again"
         raise UserError(f"{problem}. To return to {host.version or 'the old version'} there: {back}")
     return Outcome(f"{package.version} instead of {previous}", modified=True)
+
+
+def package_for(host: Survey, package: Package) -> Package:
+    """The package of this version that fits a host. Raises UserError if the host cannot be upgraded to it."""
+    # ``report`` is None while no daemon responds. A failing service may be cured by another version.
+    if host.report is None and not host.is_failing:
+        if host.has_daemon:
+            raise UserError("the daemon runs in a container there; run it again with the new image")
+        raise UserError("no daemon runs there; `tulle host add` installs and starts one")
+    _refuse_skipping(host, package)
+    package = package.for_host(host.machine, host.format)
+    check(host, package)
+    return package
 
 
 def _refuse_skipping(host: Survey, package: Package) -> None:

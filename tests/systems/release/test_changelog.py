@@ -15,7 +15,6 @@ pytestmark = pytest.mark.timeout(3600)
 KERNEL_STATE = """
 nft list tables; ip -brief link | cut -d ' ' -f 1
 for family in -4 -6; do ip $family rule; ip $family route show table all; done"""
-README_OPTIONS = "tulle set --container-ipv6 on-request"
 CNI_RUNTIME = "mkdir -p /etc/cni/net.d /usr/lib/cni; touch /usr/lib/cni/bridge"
 SOURCE_ROUTING = "ip rule add from {} table 100; ip route add 10.99.0.0/16 dev eth0 table 100"
 
@@ -58,9 +57,6 @@ def test_upgrade_and_downgrade(lab: Lab, release: Path, tmp_path: Path) -> None:
     lost = {"upgrade": pings.lost()}
     wait_until(lambda: one.sh("nft list table inet tulle-uplinks"), 60, "the rules for source routing")
 
-    for machine in machines:
-        machine.sh(README_OPTIONS)
-    check_cluster(new, one, two)
     one.sh(f"{CNI_RUNTIME}; systemctl restart tulle")
     wait_until(lambda: one.sh("test -L /opt/cni/bin/bridge"), 60, "the new version has linked the plugin")
     check_cluster(new, one, two)

@@ -12,10 +12,11 @@ from typing import TYPE_CHECKING
 
 import click
 
-from tulle.cli.session import Session, inform, json_option, note, pass_session, say_result
+from tulle.cli.session import Session, inform, json_option, note, pass_session, say, say_result
 from tulle.errors import UserError
 
 if TYPE_CHECKING:
+    from tulle.cli.commands.upgrade_checks import Findings
     from tulle.deploy.package import Package
     from tulle.deploy.ssh import Shell
     from tulle.deploy.upgrading import Outcome
@@ -97,20 +98,35 @@ def add(session: Session, file: Path | None, hosts: tuple[str, ...], as_json: bo
 
 @click.command()
 @_SSH_OPTIONS
-@click.argument("targets", nargs=-1, required=True, metavar="[FILE] [SSH_TARGET...]")
+@click.option("--check", is_flag=True, help="Only list who would lose access; exit with 1 if anybody would.")
+@click.option("--force", is_flag=True, help="Upgrade even if hosts or clients lose access.")
+@click.argument("targets", nargs=-1, metavar="[FILE] [SSH_TARGET...]")
 @json_option()
 @pass_session
-def upgrade(session: Session, targets: tuple[str, ...], as_json: bool) -> int:
+def upgrade(session: Session, targets: tuple[str, ...], check: bool, force: bool, as_json: bool) -> int:
     """Install another version, one host after the other. Containers stay connected.
 
     FILE is a package, which is installed on this host first. Without it, the others get this host's version.
-    Each SSH_TARGET is written as for `host add`. The command waits until each host has reconnected. It stops
-    at the first host that does not, and says how to roll that host back.
+    Each SSH_TARGET is written as for `host add`.
+
+    First, the checks of the new version run on all these hosts. If a host or a client would lose access, the
+    command lists them with the remedies, and changes nothing. `--check` without arguments runs the checks of
+    this executable against this host's daemon.
+
+    The command waits until each host has reconnected. It stops at the first host that does not, and says how
+    to roll that host back.
     """
+    from tulle.cli.commands.upgrade_checks import as_text, check_hosts, check_this_host
     from tulle.deploy.ssh import Shell
     from tulle.deploy.survey import survey
     from tulle.deploy.upgrading import upgrade as upgrade_host
 
+    if check and force:
+        raise click.UsageError("specify either --check or --force, not both")
+    if not targets:
+        if not check:
+            raise click.UsageError("specify a package, the SSH targets of other hosts, or --check")
+        return check_this_host(session, as_json)
     file = Path(targets[0]) if targets[0].endswith(PACKAGE_SUFFIXES) or Path(targets[0]).is_file() else None
     hosts = targets if file is None else targets[1:]
     _refuse_ports(hosts)
@@ -122,8 +138,19 @@ def upgrade(session: Session, targets: tuple[str, ...], as_json: bool) -> int:
         if len(remote) < len(set(hosts)):
             raise UserError("no host was upgraded, because some cannot be reached")
         shells = [*([Shell()] if file is not None else []), *remote]
+        findings = check_hosts(shells, package, MAX_CONCURRENT)
+        results, has_findings = _Results(list(findings), as_json, findings), any(findings.values())
+        if check:
+            results.checked()
+            if not as_json:
+                say(as_text(findings))
+            return int(has_findings)
+        if has_findings:
+            note(as_text(findings))
+        if has_findings and not force:
+            results.checked()
+            raise UserError("no host was upgraded; apply the remedies, or accept the changes with --force")
         cancelled = _catch_signals("the current host is finished first")
-        results = _Results([shell.name for shell in shells], as_json)
         for number, shell in enumerate(shells):
             if cancelled.is_set():
                 raise click.Abort
@@ -203,8 +230,8 @@ def _steps_of(shell: Shell) -> Callable[[str], None]:
 class _Results:
     """What has happened on each host: printed line by line, or at the end as JSON."""
 
-    def __init__(self, hosts: Sequence[str], as_json: bool) -> None:
-        self._as_json = as_json
+    def __init__(self, hosts: Sequence[str], as_json: bool, findings: Findings | None = None) -> None:
+        self._as_json, self._findings = as_json, findings
         self._results = dict.fromkeys(hosts, (False, "not reached"))
         self._modified: set[str] = set()
 
@@ -224,10 +251,19 @@ class _Results:
     def failed(self, host: str, error: UserError) -> None:
         self._results[host] = False, str(error)
 
+    def checked(self) -> None:
+        """Finish after the checks, without a change."""
+        for host, found in (self._findings or {}).items():
+            self._results[host] = not found, "would change who has access" if found else "passed the checks"
+        self.finish()
+
     def finish(self) -> None:
         if self._as_json:
-            rows = [
-                {"host": host, "ok": ok, "result": text, "modified": host in self._modified}
-                for host, (ok, text) in self._results.items()
-            ]
-            say_result(bool(self._modified), {"hosts": rows})
+            say_result(bool(self._modified), {"hosts": [self._row(host) for host in self._results]})
+
+    def _row(self, host: str) -> dict[str, object]:
+        ok, text = self._results[host]
+        row: dict[str, object] = {"host": host, "ok": ok, "result": text, "modified": host in self._modified}
+        if self._findings is not None:
+            row["findings"] = [{"loss": each.loss, "remedy": each.remedy} for each in self._findings[host]]
+        return row

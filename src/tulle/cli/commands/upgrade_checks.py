@@ -1,0 +1,95 @@
+"""The part of ``host upgrade`` that finds out who would lose access, before any host changes."""
+
+import os
+from collections.abc import Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import msgspec
+
+from tulle.cli.service import service
+from tulle.cli.service.service_options import Value, current_options
+from tulle.cli.service.stored_state import stored_records
+from tulle.cli.session import Session, note, say, say_json
+from tulle.control_characters import escape_line
+from tulle.deploy.checking import has_checks, run_checks
+from tulle.deploy.checks.results import CheckResult, Finding
+from tulle.deploy.package import Package
+from tulle.deploy.ssh import Shell
+from tulle.deploy.survey import Survey, survey
+from tulle.deploy.upgrading import package_for
+from tulle.errors import UserError
+
+Findings = Mapping[str, Sequence[Finding]]
+"""By the name of each host's shell."""
+
+
+def check_this_host(session: Session, as_json: bool) -> int:
+    """Run this executable's checks against the running daemon. Returns the exit status."""
+    from tulle.deploy.checks.all_checks import check_host
+    from tulle.deploy.checks.running_host import RunningHost
+
+    if os.geteuid():
+        raise UserError("only root can read the firewall and the daemon's state; run this command with sudo")
+    service.adopt_settings(session)
+    result = check_host(RunningHost(session.client.get_json, stored_records(session), _options(session)))
+    if as_json:
+        say_json(msgspec.to_builtins(result))
+    else:
+        say(as_text({Shell.name: result.findings}))
+    return int(bool(result.findings))
+
+
+def _options(session: Session) -> dict[str, Value]:
+    """The options in the daemon's environment, which are all options of a service. Flags that a user has
+    typed cannot be read, so the checks may list too much for such a daemon."""
+    try:
+        entries = os.fsdecode(Path(f"/proc/{session.client.pid()}/environ").read_bytes()).split("\0")
+    except FileNotFoundError:  # it runs in another container
+        entries = []
+    return current_options(dict(entry.partition("=")[::2] for entry in entries))
+
+
+def check_hosts(shells: Sequence[Shell], package: Package, concurrency: int) -> Findings:
+    """Run the package's checks on all hosts. Raises UserError if the package cannot be installed on some."""
+    with ThreadPoolExecutor(concurrency) as pool:
+        inspected = dict(zip(shells, pool.map(lambda shell: _inspect(shell, package), shells), strict=True))
+        if refusals := [each for each in inspected.values() if isinstance(each, str)]:
+            raise UserError(f"{'. '.join(refusals)}. No host was upgraded")
+        hosts = {shell: each for shell, each in inspected.items() if not isinstance(each, str)}
+        results = list(pool.map(lambda shell: _check(shell, *hosts[shell]), shells))
+    listed = {host.name for _, host in hosts.values()}
+    unlisted = {name for each in results for peer, name in each.outdated.items() if peer not in listed}
+    if unlisted:
+        note(f"note: these hosts are not listed, so they are not checked: {', '.join(sorted(unlisted))}")
+    return {shell.name: result.findings for shell, result in zip(shells, results, strict=True)}
+
+
+def _inspect(shell: Shell, package: Package) -> tuple[Package, Survey] | str:
+    """A host's package and its survey, or else why it cannot be upgraded."""
+    try:
+        host = survey(shell)
+        return package_for(host, package), host
+    except UserError as error:
+        return f"{shell.name}: {error}"
+
+
+def _check(shell: Shell, package: Package, host: Survey) -> CheckResult:
+    if has_checks(package, host):
+        note(f"{shell.name}: runs the checks of version {package.version}")
+        return run_checks(shell, package, host)
+    if host.report is None:
+        note(f"{shell.name}: cannot be checked, because its daemon does not run")
+    return CheckResult(host.name, {}, [])
+
+
+def as_text(findings: Findings) -> str:
+    lines = [
+        line
+        for host, found in findings.items()
+        for finding in found
+        for line in (f" * {host}: {finding.loss}", f"   Remedy: {finding.remedy}")
+    ]
+    if not lines:
+        return "the checks have found nobody who would lose access"
+    return "\n".join(["The upgrade would change who has access:", *map(escape_line, lines)])

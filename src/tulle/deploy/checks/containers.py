@@ -1,0 +1,79 @@
+"""Checks which clients would lose access to this host's containers, because labels are read more strictly."""
+
+from collections.abc import Iterator
+
+import msgspec
+
+from tulle.core.containers.inventory import ContainerInfo, Runtime
+from tulle.deploy.checks.results import Finding
+from tulle.deploy.checks.running_host import RunningHost
+from tulle.features.policy.effective_rules import OPEN, Access, Decision, decide, for_sidecar, has_own_rules
+from tulle.features.policy.store import PolicyStore
+from tulle.resources.port_forms import LABEL as PUBLISH
+
+_EXEMPTIONS = {
+    "outside its Compose project": (
+        "it would allow only the containers of its own project",
+        "give the other containers a name of their own, allow that name, and recreate the container",
+    ),
+    "is refused for new containers": (
+        "the container would publish no port",
+        "correct the label, and recreate the container",
+    ),
+    "it is from before version 0.16": (
+        "Traefik would lose these sites",
+        "give Traefik the label tulle.constraints, with all sites that it must serve, and recreate it",
+    ),
+    "was dropped by Podman if": (
+        "its containers would not start again",
+        "add the label tulle.closed to the network, and recreate the project",
+    ),
+}
+"""The effect and the remedy for each exemption that 0.16 reports about a container from before 0.16. These
+reports have no code, but the words of a release do not change."""
+
+
+def effective_rules(host: RunningHost) -> Iterator[tuple[ContainerInfo, Decision]]:
+    """The connected containers, each with the allow rules that this release would give it."""
+    stored = PolicyStore(host.records, keep=lambda _: None)
+    sidecars = {each.network_of: each for each in host.containers.values() if has_own_rules(each.labels)}
+    for ident, row in host.attached.items():
+        container = host.containers.get(ident) or ContainerInfo(
+            id=ident, runtime=Runtime.DOCKER, name=row.name
+        )
+        decision = decide(stored.get(ident), None, container.labels, default_deny=False)
+        if decision == OPEN and ident in sidecars:
+            decision = for_sidecar(sidecars[ident].shown)
+        yield container, decision
+
+
+def narrower_rules(host: RunningHost) -> Iterator[Finding]:
+    """Compares each container's new rules with the rules that the daemon enforces now."""
+    for container, decision in effective_rules(host):
+        enforced = host.attached[container.id].allow  # None: it accepts everything
+        if decision.access is not Access.BY_RULES or enforced == []:
+            continue
+        if enforced is None or decision.problem is not None:
+            now = "all connections" if enforced is None else ", ".join(enforced)
+            reason, remedy = decision.problem or (
+                f"allow only {', '.join(map(str, decision.rules)) or 'nobody'}",
+                "add its other clients to the label tulle.allow, and recreate the container",
+            )
+            yield Finding(f"{container.shown} accepts {now} now, but its rules would {reason}", remedy)
+
+
+def exempt_containers(host: RunningHost) -> Iterator[Finding]:
+    """0.16 has left the behaviour of 0.15 to the containers that existed at its first start."""
+    for problem in host.problems("policy-bypassed"):
+        yield Finding(
+            f"{problem.facts}; these ports would refuse external clients",
+            "allow them with `outside:PORT` in the label tulle.allow, and recreate the container",
+        )
+    for setting in host.report.unapplied:
+        for words, (effect, remedy) in _EXEMPTIONS.items():
+            if words in setting.reason:
+                yield Finding(f"{setting.subject} {setting.reason}; {effect}", remedy)
+    exempt = msgspec.json.decode(host.stored("daemon", "containers-before-0.16") or b"[]", type=set[str])
+    if any(PUBLISH in host.containers[ident].labels.own for ident in exempt & host.containers.keys()):
+        for problem in host.problems("port-conflict"):
+            yield Finding(f"{problem.facts}; a container that waits would not start again", problem.remedy)

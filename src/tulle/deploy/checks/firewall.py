@@ -1,0 +1,55 @@
+"""Checks which connections the host's own firewall would refuse, although tulle has admitted them so far."""
+
+from collections.abc import Iterator
+
+from tulle.config.flag_values import boolean
+from tulle.deploy.checks.results import Finding
+from tulle.deploy.checks.running_host import RunningHost
+from tulle.host.firewall.foreign.allowlists import Allowlists
+from tulle.host.firewall.ruleset import FirewallConfig
+from tulle.mesh.peer_addresses import parse_address
+from tulle.names.short_names import some_of
+
+_TRY_FIRST = "to try the list first, run `tulle set --enforce-allowlists`"
+
+
+def allowlists(host: RunningHost) -> Iterator[Finding]:
+    """A host that first ran 0.15 has bypassed its allowlists, unless it had ``--enforce-allowlists``.
+
+    The running daemon's ``egress-unrestricted`` is not used, because it also takes inbound rules for a list.
+    """
+    is_enforced = boolean(str(host.options.get("enforce_allowlists", "0")))
+    if is_enforced or host.stored("daemon", "generation") is not None:
+        return
+    config = FirewallConfig(host.bridge, host.report.router.port, has_pods=host.report.kubernetes)
+    lists = Allowlists(host.firewalls, config, host.networks)
+    if lists.mesh_port:
+        yield from _unlisted_senders(host, lists)
+    if lists.egress:
+        chains = some_of(sorted(lists.egress))
+        yield Finding(
+            f"containers would reach only the external destinations that are allowed in {chains}",
+            f"allow their destinations for the interface {host.bridge}; {_TRY_FIRST}",
+        )
+
+
+def _unlisted_senders(host: RunningHost, lists: Allowlists) -> Iterator[Finding]:
+    router = host.report.router
+    refusal = f"{lists.mesh_port} allows port {router.port} only for some sources"
+    for other in host.report.hosts:
+        if other.name == router.name or other.role == "expelled" or other.state == "left":
+            continue
+        links = (parse_address(link.address) for link in router.connections if link.peer == other.name)
+        addresses = sorted({other.address, *(link[0] for link in links if link)} - {""})
+        name = other.nick_name or other.name
+        for address in addresses:
+            if command := lists.admission(address.partition("%")[0]):
+                loss = f"the host {name} could not connect from {address}, because {refusal}"
+                yield Finding(loss, f"run `{command}`")
+        if not addresses:
+            loss = f"the host {name}, whose address is unknown, may be refused, because {refusal}"
+            yield Finding(loss, f"run `{lists.admission('ADDRESS')}`; {_TRY_FIRST}")
+    clients = [row["name"] for row in host.get("clients")["clients"] if router.nick_name in row["gateways"]]
+    if clients and (command := lists.admission("ADDRESS")):
+        loss = f"the VPN clients {some_of(clients)} may be refused, because {refusal}"
+        yield Finding(loss, f"run `{command}` for their addresses; {_TRY_FIRST}")

@@ -1,0 +1,70 @@
+"""What the upgrade checks know about a host. Everything is read when a check first needs it."""
+
+from collections.abc import Callable, Mapping, Sequence
+from functools import cached_property
+from ipaddress import IPv4Interface, IPv4Network
+from typing import Any
+
+import msgspec
+
+from tulle.core.containers import inventory
+from tulle.core.containers.inventory import ContainerInfo
+from tulle.errors import UserError
+from tulle.host.firewall.foreign.foreign_rules import ForeignTable
+from tulle.host.firewall.foreign.other_firewalls import OtherFirewalls
+from tulle.host.state.store import Record
+from tulle.report.schema import ContainerReport, ProblemReport, Report
+
+
+class RunningHost:
+    """A host whose daemon runs the previous release. Reading raises UserError and OSError.
+
+    ``get`` returns the JSON of a route of that daemon. ``records`` is its state file. ``options`` has the
+    options with which it was started, by field, as text.
+    """
+
+    def __init__(
+        self, get: Callable[[str], Any], records: Sequence[Record], options: Mapping[str, object]
+    ) -> None:
+        self.get, self.records, self.options = get, records, options
+        self.bridge = str(options.get("bridge", "tulle"))
+
+    @cached_property
+    def report(self) -> Report:
+        return msgspec.convert(self.get("report"), Report)
+
+    def problems(self, code: str) -> list[ProblemReport]:
+        """The daemon's problems with a code, which this release may no longer have."""
+        return [problem for problem in self.report.problems if problem.code == code]
+
+    def stored(self, kind: str, key: str) -> bytes | None:
+        return self._values.get((kind, key))
+
+    @cached_property
+    def _values(self) -> dict[tuple[str, str], bytes]:
+        return {(kind, key): value for kind, key, value in self.records}
+
+    @cached_property
+    def containers(self) -> dict[str, ContainerInfo]:
+        """The containers that the daemon has stored, by ID. They include stopped containers."""
+        stored = (record for record in self.records if record.kind == inventory.KIND)
+        return {key: msgspec.json.decode(value, type=ContainerInfo) for _, key, value in stored}
+
+    @cached_property
+    def attached(self) -> dict[str, ContainerReport]:
+        """The containers that are connected now, by their ID in their engine."""
+        return {row.engine_id or row.container: row for row in self.report.containers}
+
+    @property
+    def networks(self) -> set[IPv4Network]:
+        """The subnets in which containers, or the host itself, have an address here."""
+        return {IPv4Interface(address).network for row in self.report.containers for address in row.addresses}
+
+    @cached_property
+    def firewalls(self) -> Sequence[ForeignTable]:
+        """The tables of the host's own firewalls."""
+        firewalls = OtherFirewalls(self.bridge)
+        firewalls.read()
+        if not firewalls.is_current:
+            raise UserError("another process has locked the iptables rules; try again")
+        return firewalls.tables

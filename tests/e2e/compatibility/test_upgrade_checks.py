@@ -1,0 +1,93 @@
+"""The upgrade checks predict who loses access. Each test then upgrades, and compares.
+
+``tests/docker/compatibility/test_upgrade_checks_of_labels.py`` has the checks that need an engine.
+"""
+
+import re
+
+import pytest
+
+from e2e.port_clients import CLIENT, outside_client
+from e2e.releases import PASSWORD, VERSION_0_15, released_host, unpack_release
+from lab import Lab, wait_until
+from lab.reach import ANSWERED, Echo, attempt
+from testlib.upgrade_checks import losses, to_previous_release, upgrade
+
+PORT_LIST = """table inet filter { chain input {
+    type filter hook input priority 0; policy drop; iif lo accept; ct state established accept
+    ip saddr 10.99.0.222 meta l4proto { tcp, udp } th dport 6783 accept
+}; }"""
+FORWARD = """table inet filter {{ chain forward {{
+    type filter hook forward priority 0; policy drop; ct state established accept; {rule} accept
+}}; }}"""
+
+
+@pytest.fixture(autouse=True)
+def _own_processes(lab: Lab) -> None:
+    """The checks read the daemon's environment from /proc, where a forked daemon has the fork server's."""
+    lab.forks = False
+
+
+def test_a_host_that_the_allowlist_lacks_is_listed_until_its_remedy(lab: Lab) -> None:
+    guarded, other = released_host(lab, VERSION_0_15), released_host(lab)
+    guarded.nft(PORT_LIST)
+    guarded.launch("--password", PASSWORD)
+    assert "install 0.16 first" in "".join(losses(guarded))
+    to_previous_release(guarded)
+    assert losses(guarded) == []
+    other.launch("--password", PASSWORD, guarded)
+    lab.wait_connected([guarded, other])
+
+    (loss,) = losses(guarded)
+    assert f"the host {other.short} could not connect from {other.address}" in loss
+    assert losses(other) == []
+    guarded.run("sh", "-ec", re.findall("`(.+)`", loss)[0])
+    assert losses(guarded) == []
+    upgrade(guarded)
+    upgrade(other)  # so it dials again
+    lab.wait_connected([guarded, other])
+
+
+def test_an_egress_allowlist_is_listed_unless_it_applies_already(lab: Lab) -> None:
+    host, client = released_host(lab, VERSION_0_15), outside_client(lab)
+    host.nft(FORWARD.format(rule="ip daddr 192.0.2.80"))
+    host.launch("--password", PASSWORD)
+    web = host.container("web")
+    host.attach(web)
+    web.ip(f"route add default via {host.tulle('daemon', 'expose').split()[0].partition('/')[0]}")
+    to_previous_release(host)
+    with Echo(client, 80):
+        wait_until(lambda: attempt(web, CLIENT, 80, wait=2) == ANSWERED)
+        (loss,) = losses(host)
+        assert "only the external destinations that are allowed in inet filter forward" in loss
+        host.stop()
+        host.launch("--password", PASSWORD, "--enforce-allowlists")
+        assert losses(host) == []
+        wait_until(lambda: attempt(web, CLIENT, 80, wait=2) != ANSWERED)
+
+
+def test_a_host_that_nobody_has_set_up_is_listed_until_a_user_chooses(lab: Lab) -> None:
+    host = released_host(lab, VERSION_0_15)
+    host.tulle("daemon", "run")
+    host.tulle("daemon", "stop")
+    unpack_release(host)
+    host.tulle("daemon", "run")
+    (loss,) = losses(host)
+    assert "would not start" in loss
+    host.tulle(*re.findall("`tulle (.+?)`", loss)[0].split(), "--yes")
+    wait_until(lambda: losses(host) == [])
+    host.tulle("daemon", "stop")
+    host.upgraded = True
+    host.tulle("daemon", "run")
+    assert losses(host) == []
+
+
+def test_a_gateway_is_listed_while_its_check_fails(lab: Lab) -> None:
+    host, _ = released_host(lab), outside_client(lab)
+    host.launch()
+    host.ip(f"route add 198.51.100.0/24 via {CLIENT}")
+    host.tulle("gateway", "add", "198.51.100.0/24", host.short)
+    assert losses(host) == []
+    host.tulle("gateway", "add", "198.51.100.0/24", host.short, "--check", "198.51.100.9")
+    (loss,) = wait_until(lambda: losses(host), 60, interval=1)
+    assert "would no longer reach 198.51.100.0/24" in loss
