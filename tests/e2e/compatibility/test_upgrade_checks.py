@@ -17,6 +17,9 @@ PORT_LIST = """table inet filter { chain input {
     type filter hook input priority 0; policy drop; iif lo accept; ct state established accept
     ip saddr 10.99.0.222 meta l4proto { tcp, udp } th dport 6783 accept
 }; }"""
+DENIED_PORTS = """table inet filter { chain input {
+    type filter hook input priority 0; tcp dport { 8080, 8082 } drop; udp dport 9005 drop
+}; }"""
 FORWARD = """table inet filter {{ chain forward {{
     type filter hook forward priority 0; policy drop; ct state established accept; {rule} accept
 }}; }}"""
@@ -64,6 +67,27 @@ def test_an_egress_allowlist_is_listed_unless_it_applies_already(lab: Lab) -> No
         host.launch("--password", PASSWORD, "--enforce-allowlists")
         assert losses(host) == []
         wait_until(lambda: attempt(web, CLIENT, 80, wait=2) != ANSWERED)
+
+
+def test_a_published_port_is_listed_if_an_input_rule_names_it(lab: Lab) -> None:
+    host, client = released_host(lab), outside_client(lab)
+    host.nft(DENIED_PORTS)
+    host.launch()
+    web = host.container("web")
+    host.attach(web, "--hostname", "web")
+    for port in ("8080:80", "8081:80", "127.0.0.1:8082:80", "9000-9010/udp"):
+        host.tulle("port", "add", port, "web")
+
+    def served() -> list[bool]:
+        return [attempt(client, host.address, port, wait=2) == ANSWERED for port in (8080, 8081)]
+
+    with Echo(web, 80):
+        wait_until(lambda: served() == [True, True])
+        tcp, udp = sorted(losses(host))
+        assert "port 8080/tcp of web would refuse external clients here, because inet filter input" in tcp
+        assert "port 9000-9010/udp" in udp
+        upgrade(host)
+        wait_until(lambda: served() == [False, True])
 
 
 def test_a_host_that_nobody_has_set_up_is_listed_until_a_user_chooses(lab: Lab) -> None:

@@ -10,6 +10,7 @@ from tulle.mesh.releases import OLDEST_PEER_NAME, is_too_old, release_of
 CHECKS = (
     cluster.not_set_up,
     firewall.allowlists,
+    firewall.published_ports,
     containers.exempt_containers,
     containers.narrower_rules,
     cluster.failing_gateways,

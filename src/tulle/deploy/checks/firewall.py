@@ -6,9 +6,12 @@ from tulle.config.flag_values import boolean
 from tulle.deploy.checks.results import Finding
 from tulle.deploy.checks.running_host import RunningHost
 from tulle.host.firewall.foreign.allowlists import Allowlists
+from tulle.host.firewall.foreign.port_rules import restrictions
 from tulle.host.firewall.ruleset import FirewallConfig
 from tulle.mesh.peer_addresses import parse_address
 from tulle.names.short_names import some_of
+from tulle.networks.port_ranges import PortRange
+from tulle.resources.port_forms import parse_ports
 
 _TRY_FIRST = "to try the list first, run `tulle set --enforce-allowlists`"
 
@@ -53,3 +56,18 @@ def _unlisted_senders(host: RunningHost, lists: Allowlists) -> Iterator[Finding]
     if clients and (command := lists.admission("ADDRESS")):
         loss = f"the VPN clients {some_of(clients)} may be refused, because {refusal}"
         yield Finding(loss, f"run `{command}` for their addresses; {_TRY_FIRST}")
+
+
+def published_ports(host: RunningHost) -> Iterator[Finding]:
+    """0.16 forwards a published port despite the input rules that name it."""
+    for row in host.get("published-ports")["ports"]:
+        ((port, _),) = parse_ports(row["port"])
+        versions = [] if port.is_loopback else [int(family[-1]) for family in row["families"]] or [4]
+        ports = PortRange(port.protocol, port.number, port.numbers[-1])
+        for restriction in restrictions(host.firewalls, [ports]):
+            if restriction.version in versions:
+                yield Finding(
+                    f"the published port {port} of {row['name']} would refuse external clients here, because"
+                    f" {restriction}",
+                    "delete the firewall rule that denies the port, or allow the clients' addresses",
+                )
