@@ -1,8 +1,7 @@
 """Tells a host that first started with 0.16 or later from a host that was upgraded from an older release.
 
 Stricter defaults apply only to the former, because an upgrade must not cut a host off. The first start stores
-a record. 0.15 keeps records that it does not know, so the answer survives a downgrade and a second upgrade.
-It ends with the state, at ``cluster leave``.
+a record. It ends with the state, at ``cluster leave``.
 """
 
 from collections.abc import Sequence

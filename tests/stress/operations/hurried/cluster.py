@@ -3,7 +3,7 @@
 import shlex
 from collections.abc import Collection
 
-from e2e.releases import PREVIOUS_RELEASE
+from e2e.releases import VERSION_0_15
 from lab import Lab, wait_until
 from lab.address_space import wait_for_address_space
 from lab.engines import Engine
@@ -19,7 +19,7 @@ LATECOMER = HOSTS[-1]
 
 class _ReleasedHost(RebootableHost):
     def environment(self) -> dict[str, str]:
-        return super().environment() | {"PYTHONPATH": str(released_source(PREVIOUS_RELEASE))}
+        return super().environment() | {"PYTHONPATH": str(released_source(VERSION_0_15))}
 
 
 class HurriedCluster(Cluster):
