@@ -205,7 +205,8 @@ class Allowlists:
 
         A rule without a direction, such as `ufw route allow 80/tcp`, is usually meant for inbound
         connections. It is part of a list only if Docker's bridge exists, whose containers have no other
-        egress either, and if no other rule accepts all egress of some interface or subnet.
+        egress either, and if no other rule accepts all egress of some interface or subnet. That tells
+        nothing about IPv6, for which Docker writes no rule while its bridge has no IPv6 address.
         """
         version = deny.version
         outwards = {Field.FAMILY: f"ipv{version}", Field.OUTGOING: self._uplinks[version], Field.STATE: "new"}
@@ -217,7 +218,7 @@ class Allowlists:
         ]
         is_open = any(_fields(rule) & _DIRECTION and not _fields(rule) & _TARGET for rule in rules)
         selective = [rule for rule in rules if _fields(rule) & _TARGET]
-        if selective and not is_open and interfaces.index_of(_DOCKER_BRIDGE) is not None:
+        if version == 4 and selective and not is_open and interfaces.index_of(_DOCKER_BRIDGE) is not None:
             return selective
         return [rule for rule in selective if self._is_outbound(rule, version)]
 
