@@ -113,6 +113,8 @@ class Labels(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 def is_for_tulle(key: str) -> bool:
     """Whether a label is addressed to tulle: it begins with "tulle" in any case, or is a typo of ours."""
     word = _first_word(key)
+    if any(word.endswith(f".{known}") for known in KNOWN):  # Docker's reverse DNS style: com.tulle.allow
+        return True
     return word.startswith(_PREFIX) or any(_similarity(word, known) >= _TYPO for known in KNOWN)
 
 

@@ -13,6 +13,7 @@ from contextlib import suppress
 from enum import Enum, auto
 from functools import lru_cache
 from ipaddress import IPv4Address, IPv4Interface, IPv4Network
+from itertools import chain
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from tulle.errors import UserError
@@ -40,6 +41,11 @@ _PORTS = re.compile(r"([0-9]{1,5})(?:-([0-9]{1,5}))?(?:/(tcp|udp))?\Z")
 _ADDRESS = re.compile(r"[0-9]+\.[0-9.]*(/.*)?\Z")
 _PREFIXED = re.compile(r"(?<![\w.])(?:[0-9]{1,3}\.){3}[0-9]{1,3}/[0-9]{1,2}")
 _EVERYBODY = IPv4Network("0.0.0.0/0")
+_SENTENCE_WORD = re.compile(
+    "from|to|on|in|at|via|for|if|and|or|but|not?|only|except|unless|ports?|proto|tcp|udp|allow|deny"
+)
+"""Between spaces, these show that a user has written a sentence instead of a list of names."""
+_OUTSIDE_FROM = re.compile(rf"(?<![^\s,]){OUTSIDE}(:[^\s,]+(?:,[0-9][^\s,.]*(?![^\s,]))*)?\s+from\s+")
 _FORMS = "write web, web:5432, 10.9.0.0/24:53/udp or outside:443"
 
 
@@ -95,21 +101,75 @@ class Permit(NamedTuple):
     prefixlen: int
 
 
+class AmbiguousRules(UserError):
+    """Rules that allow more, if read word by word, than the ``narrower`` rules that they seem to say."""
+
+    def __init__(self, written: str, narrower: Rules, wider: str = "") -> None:
+        alternative = f", or {wider!r} for all ports" if wider else ""
+        super().__init__(
+            f"{written[:60]!r} is ambiguous; write {format_rules(narrower)[:200]!r}{alternative}"
+        )
+        self.narrower = narrower
+
+
 @lru_cache(maxsize=256)
 def parse_rules(text: str) -> Rules:
-    """The rules in a text, each once. Commas or spaces separate them. Raises UserError."""
+    """The rules in a text, each once. Commas or spaces separate them. Raises UserError, which may be
+    ``AmbiguousRules``."""
     if len(text) > MAX_RULES_LENGTH:
         raise UserError(
             f"rule list too long ({len(text)} characters, limit {MAX_RULES_LENGTH}); use subnets instead of"
             " single addresses"
         )
     text = ":".join(part.strip() for part in without_comments(text).lower().split(":"))
+    if match := _OUTSIDE_FROM.search(text):  # outside:80 from 198.51.100.0/24
+        before, sources = _parse_list(text[: match.start()])[0], _parse_list(text[match.end() :])[0]
+        outside = _checked(_parse_list(f"{OUTSIDE}{match[1] or ''}")[0])
+        narrowed = (_limited_to(source, outside) if not source.ports else [source] for source in sources)
+        raise AmbiguousRules(text[match.start() :], _checked([*before, *chain(*narrowed)]))
+    found, ambiguous = _parse_list(text)
+    if ambiguous:
+        raise AmbiguousRules(ambiguous, _checked(found), wider=ambiguous.replace(",", ", "))
+    return _checked(found)
+
+
+def _parse_list(text: str) -> tuple[list[Rule], str]:
+    """The rules, and the first word like ``web,backup:5432``. Its senders all get only those ports."""
+    for entry in re.split(r"[,\n]", text):
+        words = split_entries(entry)
+        if len(words) > 1 and (odd := next(filter(_SENTENCE_WORD.fullmatch, words), "")):
+            raise UserError(
+                f"{entry.strip()[:60]!r} is not a rule, because of {odd!r}; {_FORMS}, separated by commas"
+            )
     found: list[Rule] = []
-    for word in split_entries(text):
-        if found and found[-1].ports and _PORTS.match(word):  # web:80,443
-            word = f"{found[-1].who}:{word}"
-        if word != NOBODY:
-            found.append(_parse_rule(word))
+    ambiguous = ""
+    for group in text.split():
+        portless: list[Rule] = []  # the senders before the next one with ports
+        sharing: list[Rule] = []  # the senders that share the ports of the last rule
+        for word in split_entries(group):
+            if found and found[-1].ports and not portless and _PORTS.match(word):  # web:80,443
+                rule = _parse_rule(f"{found[-1].who}:{word}")
+            elif word == NOBODY:
+                continue
+            elif not (rule := _parse_rule(word)).ports:
+                portless.append(rule)
+                continue
+            else:
+                sharing, portless = portless, []
+            ambiguous = ambiguous or (group if sharing else "")
+            found += [*(rule._replace(who=sender.who) for sender in sharing), rule]
+            if len(found) > MAX_RULES_LENGTH:  # senders times ports
+                raise UserError(f"the rules name more than {MAX_PORTS} ports; a name alone allows all")
+        found += portless
+    return found, ambiguous
+
+
+def _limited_to(sender: Rule, others: Iterable[Rule]) -> list[Rule]:
+    """A sender's rules for the ports of other rules."""
+    return [rule._replace(who=sender.who) for rule in others]
+
+
+def _checked(found: Iterable[Rule]) -> Rules:
     rules = tuple(dict.fromkeys(found))
     if (ports := sum(len(rule.ports) for rule in rules)) > MAX_PORTS:
         raise UserError(f"the rules name {ports} ports (limit {MAX_PORTS}); a name alone allows all")

@@ -206,6 +206,16 @@ def test_the_label_of_the_image_restricts_but_never_opens() -> None:
     assert policy_of(labels, default_deny=True)[:2] == (Access.BY_RULES, ())
 
 
+def test_an_ambiguous_label_has_its_narrower_meaning_and_is_reported() -> None:
+    decision = policy_of(Labels.of({ALLOW: "web,backup:5432"}, ()))
+    assert decision.rules == parse_rules("web:5432, backup:5432")
+    assert "write 'web:5432, backup:5432', or 'web, backup:5432' for all ports" in str(decision.problem)
+
+
+def test_a_key_in_reverse_dns_style_closes_a_container() -> None:
+    assert "resembles" in str(policy_of(Labels.of({f"com.{ALLOW}": "web"}, ())).problem)
+
+
 def test_labels_that_are_not_known_close_a_container() -> None:
     assert policy_of(Labels.unread({ALLOW: "web"})) == UNDECIDED
     assert policy_of(Labels.unread(COMPOSE)) == OPEN

@@ -14,6 +14,7 @@ from tulle.resources.policy import (
     PING,
     TCP,
     UDP,
+    AmbiguousRules,
     accepts,
     format_rules,
     parse_rules,
@@ -37,6 +38,9 @@ WEB = "10.9.0.7"
         ("my_app-1.shop:8000-8010", "my_app-1.shop:8000-8010"),
         ("10.9.0.0/24:80-80 10.9.0.7/32 1password", "10.9.0.0/24:80, 10.9.0.7, 1password"),
         ("10.32.0.2/12, 10.9.0.7/24:80", "10.32.0.2, 10.9.0.7:80"),
+        ("web, backup:5432", "web, backup:5432"),
+        ("web:5432,backup", "web:5432, backup"),
+        ("web,backup, from, udp:53", "web, backup, from, udp:53"),
         ("", "nobody"),
         ("nobody, web", "web"),
         ("# clients:\nweb:80  # the site, not: api\n#old:81\njob:82\n", "web:80, job:82"),
@@ -60,6 +64,9 @@ def test_rules_are_parsed_as_users_write_them(text: str, rules: str) -> None:
         (":5432", "does not say who"),
         ("*", "does not say who"),
         ("nobody:80", "does not say who"),
+        ("outside:80 except 192.0.2.7", "because of 'except'"),
+        ("web:53 udp", "because of 'udp'"),
+        ("outside from 192.0.2.0/24 to any port 80", "because of 'to'"),
         ("10.9.0.300", "is not an address"),
         ("fd00::1", "also hold for IPv6"),
         ("web:1-1000, db:1-1000", "limit 1024"),
@@ -70,6 +77,23 @@ def test_rules_are_parsed_as_users_write_them(text: str, rules: str) -> None:
 def test_wrong_rules_are_explained(text: str, said: str) -> None:
     with pytest.raises(UserError, match=said):
         parse_rules(text)
+
+
+@pytest.mark.parametrize(
+    ("text", "narrower"),
+    [
+        ("web,backup:5432", "web:5432, backup:5432"),
+        ("job, outside,web:80,443/tcp", "job, outside:80, web:80, outside:443/tcp, web:443/tcp"),
+        ("outside:80 from 198.51.100.0/24", "198.51.100.0/24:80"),
+        ("web, outside:80,443 from 192.0.2.7, db:22", "web, 192.0.2.7:80, 192.0.2.7:443, db:22"),
+        ("outside from 192.0.2.7, 192.0.2.8", "192.0.2.7, 192.0.2.8"),
+    ],
+)
+def test_ambiguous_rules_have_their_narrower_meaning(text: str, narrower: str) -> None:
+    with pytest.raises(AmbiguousRules) as raised:
+        parse_rules(text)
+    assert raised.value.narrower == parse_rules(narrower)
+    assert f"write {narrower!r}" in str(raised.value)
 
 
 @given(st.text('ab01.:,/- "tcpud', max_size=30) | st.text(max_size=10))
