@@ -3,14 +3,16 @@
 import re
 from ipaddress import IPv4Address
 from pathlib import Path
-from unittest.mock import AsyncMock, Mock
+from types import SimpleNamespace
 
 import pytest
 
+from features.feature_rig import FeatureRig
+from testlib.stand_ins import UNUSED, async_returning
 from tulle.errors import UserError
 from tulle.features.gateways.feature import Gateways
 from tulle.networks.overlaps import OverlapState
-from tulle.resources.channel import Gateway, SettingsChannel
+from tulle.resources.channel import Gateway
 
 ROOT = Path(__file__).parents[4]
 
@@ -25,19 +27,18 @@ ROOT = Path(__file__).parents[4]
     ],
 )
 async def test_a_cni_container_starts_only_if_it_cannot_bypass_the_internet_gateway(
-    has_ebpf: bool, subnet: str, pod: str, starts: bool
+    rig: FeatureRig, has_ebpf: bool, subnet: str, pod: str, starts: bool
 ) -> None:
-    core, proceed = Mock(), AsyncMock()
-    core.kernel.path.in_kernel = has_ebpf
-    core.runner.node.settings = SettingsChannel()
-    core.runner.node.settings.add(bytes(8), Gateway(subnet, (2,), "", ""))
-    connecting = Gateways(core, OverlapState(), None).around_connect(Mock(pod=pod, attachment="ab"), proceed)
+    rig.kernel.path.in_kernel = has_ebpf
+    rig.node.settings.add(bytes(8), Gateway(subnet, (2,), "", ""))
+    request, endpoint = SimpleNamespace(pod=pod, attachment="ab"), rig.kernel.veths.add("ab", "10.40.0.1/24")
+    proceed = async_returning(endpoint) if starts else UNUSED
+    connecting = Gateways(rig.core, OverlapState(), None).around_connect(request, proceed)
     if starts:
-        assert await connecting is proceed.return_value
+        assert await connecting is endpoint
     else:
         with pytest.raises(UserError, match="would bypass the internet gateway"):
             await connecting
-        proceed.assert_not_called()
 
 
 def test_the_kernel_exempts_the_ipv4_metadata_addresses_that_the_manual_lists() -> None:

@@ -5,6 +5,7 @@ from unittest.mock import Mock
 import msgspec
 import pytest
 
+from features.feature_rig import FeatureRig
 from testlib.problem_codes import provoked_alone
 from tulle.features.kubernetes import registry, unreached
 from tulle.features.kubernetes.behind_nat import bypassed_annotations
@@ -21,17 +22,18 @@ def node(name: str, annotation: str = "", **addresses: str) -> Node:
     return msgspec.convert({"metadata": metadata, "status": {"addresses": listed}}, Node)
 
 
-async def test_an_unreached_node_is_dialled_at_its_external_ip(monkeypatch: pytest.MonkeyPatch) -> None:
-    server, clock, core = node("server", InternalIP=PRIVATE, ExternalIP=PUBLIC), Mock(mono=0), Mock()
+async def test_an_unreached_node_is_dialled_at_its_external_ip(
+    rig: FeatureRig, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    server, clock = node("server", InternalIP=PRIVATE, ExternalIP=PUBLIC), Mock(mono=0)
     monkeypatch.setattr(unreached, "now", lambda: clock)
-    nodes, mesh = Mock(own=node("worker"), all=[server], connected=dict), core.runner.node.mesh
+    nodes, mesh = Mock(own=node("worker"), all=[server], connected=dict), rig.node.mesh
     nodes.registry.only = KeyValues(data={registry.peer_entry(PEER): "server"})
-    core.options.port, mesh.address_of.return_value = 6783, None
-    watcher = unreached.UnreachedNodes(core, nodes)
+    watcher = unreached.UnreachedNodes(rig.core, nodes)
 
     async def dialled() -> set[tuple[str, int]]:
         await watcher.check.finish()
-        return mesh.connector.set_alternatives.call_args.args[0]
+        return set(mesh.connector.table.alternatives)
 
     assert (await dialled(), watcher.problems()) == (set(), [])
     clock.mono = unreached.REPORT_DELAY

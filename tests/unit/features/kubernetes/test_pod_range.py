@@ -1,11 +1,12 @@
 """The creation of the first IPAM ring."""
 
 import asyncio
-from ipaddress import IPv4Network
 from unittest.mock import AsyncMock, Mock
 
 import pytest
 
+from features.feature_rig import FeatureRig
+from tulle.config.options import LaunchOptions
 from tulle.features.kubernetes import cluster_ranges, registry
 from tulle.features.kubernetes.client import FORBIDDEN, ApiError
 from tulle.features.kubernetes.pod_range import PodRange
@@ -16,11 +17,7 @@ from tulle.resources.kubernetes import KeyValues
 
 
 def test_an_announcement_that_arrives_during_the_check(monkeypatch: pytest.MonkeyPatch) -> None:
-    peer = PeerName(1)
-    core = Mock(options=Mock(ipalloc_init=Observer(), chosen_bootstrap=None, chosen_range=None))
-    core.runner.node.mesh.self_name = peer
-    core.addresses.allocator.config.allocation_range = IPv4Network("10.244.0.0/16")
-    core.addresses.allocator.ring.entries = ()
+    peer, core = PeerName(1), FeatureRig(LaunchOptions(ipalloc_init=Observer())).core
     nodes = Mock(others_have_network=False, write_ring=AsyncMock(), reachable=lambda: {peer})
     nodes.registry.only = KeyValues()
 
@@ -36,15 +33,15 @@ def test_an_announcement_that_arrives_during_the_check(monkeypatch: pytest.Monke
     assert set(nodes.write_ring.call_args.args[0].owners) == {peer}
 
 
-async def test_the_range_stays_while_the_services_are_unknown(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_the_range_stays_while_the_services_are_unknown(
+    rig: FeatureRig, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """The daemon would discard its state, and its next start needs the same permission."""
-    core = Mock(options=Mock(chosen_range=None, ipalloc_default_subnet=None), runner=Mock(saved=AsyncMock()))
-    core.addresses.allocator.config.allocation_range = IPv4Network("10.244.0.0/16")
     nodes, restart = Mock(), Mock()
     nodes.registry.only = KeyValues(data={registry.NEW_RANGE_ENTRY: "10.96.0.0/16"})
     monkeypatch.setattr(cluster_ranges, "read", AsyncMock(side_effect=ApiError("forbidden", FORBIDDEN)))
     monkeypatch.setattr(route_conflicts, "hidden_part", AsyncMock(return_value=""))
-    pod_range = PodRange(core, Mock(), nodes, restart)
+    pod_range = PodRange(rig.core, Mock(), nodes, restart)
     await pod_range._reconcile()
     restart.assert_not_called()
     assert not pod_range.may_change, "new pods need not wait"

@@ -9,6 +9,7 @@ from unittest.mock import Mock
 import pytest
 from virtual_clock import VirtualLoop
 
+from features.feature_rig import FeatureRig
 from features.kubernetes.fake_api import FakeApi
 from testlib.problem_codes import provoked_alone
 from tulle.features.kubernetes import password, policies
@@ -18,12 +19,13 @@ from tulle.problems import Code
 from tulle.resources.kubernetes import KeyValues, VersionedMetadata
 
 
-def test_a_secret_that_is_missing_or_has_another_password() -> None:
+def test_a_secret_that_is_missing_or_has_another_password(rig: FeatureRig) -> None:
+    rig.add_host(2)  # a node without peers restarts with the new password instead
+
     async def scenario() -> None:
         api: Any = FakeApi()
-        core = Mock(records=[])
-        core.runner.node.members.gatekeeper.changed_password = b"ours"
-        secret = password.PasswordSecret(core, api, Mock())
+        rig.node.members.commands.rotate(b"ours")
+        secret = password.PasswordSecret(rig.core, api, Mock())
         watching = asyncio.create_task(secret.watch.run())
         await asyncio.sleep(1)
         assert "is missing" in provoked_alone(Code.KUBE_MANIFEST_INCOMPLETE, secret.problems())

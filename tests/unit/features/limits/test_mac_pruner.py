@@ -1,39 +1,34 @@
 """A MAC address is deleted only if its container is known to be gone."""
 
 import time
-from types import SimpleNamespace
-from unittest.mock import AsyncMock, Mock
+from unittest.mock import AsyncMock
 
 import pytest
 
+from features.feature_rig import FeatureRig
 from tulle.errors import UserError
 from tulle.features.limits.mac_pruner import MAX_GROWTH, MacPruner
 from tulle.networks.mac_address import SHARED_PREFIX
-from tulle.node.host_states import HostState
 
 MACS = [SHARED_PREFIX + number.to_bytes(4) for number in range(2 * MAX_GROWTH)]
 IDLE, ACTIVE, FOREIGN = MACS[0], MACS[1], bytes.fromhex("020000000001")
 
 
 class Host:
-    """Host 1, which has learned all addresses from host 2. Short IDs equal peer IDs."""
+    """Host 1, which has learned all addresses from host 2."""
 
-    def __init__(self) -> None:
-        self.table = dict.fromkeys([*MACS, FOREIGN], 2)
-        self.members, self.short_ids = {1, 2}, {1: 1, 2: 2}
-        core = Mock()
-        self.ask = core.rpc.call = AsyncMock(return_value=[IDLE.hex(":")])
-        node, path = core.runner.node, core.kernel.path
-        node.mesh.short_ids = self.short_ids
-        node.hosts.all = lambda: [SimpleNamespace(id=host, state=HostState.UP) for host in self.members]
+    def __init__(self, rig: FeatureRig) -> None:
+        self.other, rpc, path = rig.add_host(2), rig.core.rpc, rig.kernel.path
+        self.table = dict.fromkeys([*MACS, FOREIGN], rig.node.mesh.peers()[2].short_id)
+        self.ask = rpc.call = AsyncMock(rpc.call, return_value=[IDLE.hex(":")])
         path.macs, path.mac_count = self.table.copy, self.table.__len__
         path.last_seen = lambda: dict.fromkeys(self.table, 0.0) | {ACTIVE: time.time()}
         path.forget_macs = lambda macs: len([*map(self.table.pop, macs)])
-        self.prune = MacPruner(core).prune
+        self.prune = MacPruner(rig.core).prune
 
 
-async def test_addresses_stay_until_their_host_responds() -> None:
-    host = Host()
+async def test_addresses_stay_until_their_host_responds(rig: FeatureRig) -> None:
+    host = Host(rig)
     host.ask.side_effect = UserError("timed out")
     await host.prune()
     assert host.table.keys() == {*MACS, FOREIGN}
@@ -42,8 +37,8 @@ async def test_addresses_stay_until_their_host_responds() -> None:
     assert host.table.keys() == {IDLE, ACTIVE, FOREIGN}
 
 
-async def test_many_idle_containers_cause_one_request() -> None:
-    host = Host()
+async def test_many_idle_containers_cause_one_request(rig: FeatureRig) -> None:
+    host = Host(rig)
     host.ask.return_value = {mac.hex(":") for mac in MACS}
     await host.prune()
     await host.prune()
@@ -51,10 +46,14 @@ async def test_many_idle_containers_cause_one_request() -> None:
 
 
 @pytest.mark.parametrize("is_removed", [False, True])
-async def test_an_absent_host_keeps_its_addresses_until_it_is_removed(is_removed: bool) -> None:
-    host = Host()
-    del host.short_ids[2]
+async def test_an_absent_host_keeps_its_addresses_until_it_is_removed(
+    rig: FeatureRig, is_removed: bool
+) -> None:
+    host = Host(rig)
+    rig.world.kill(host.other)
+    rig.world.pass_time(5)
     if is_removed:
-        host.members.remove(2)
+        rig.node.members.commands.remove(2)
+        rig.world.pass_time(1)
     await host.prune()
     assert (IDLE in host.table) != is_removed

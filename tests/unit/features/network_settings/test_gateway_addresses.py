@@ -5,8 +5,11 @@ from unittest.mock import Mock
 
 import pytest
 
+from features.feature_rig import FeatureRig
 from tulle.features.network_settings import gateway_addresses
+from tulle.host.containers.veth import Wiring
 from tulle.host.netlink import route_conflicts
+from tulle.networks.network import HOST_ADDRESS, Network
 
 
 @pytest.mark.parametrize(
@@ -21,12 +24,14 @@ from tulle.host.netlink import route_conflicts
     ],
 )
 async def test_a_route_to_a_larger_network_yields(
-    destination: str, by_router: bool, answers: bool, monkeypatch: pytest.MonkeyPatch
+    rig: FeatureRig, destination: str, by_router: bool, answers: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    core, network = Mock(), Mock(range=IPv4Network("172.18.0.0/16"), host_address=IPv4Address("172.18.0.1"))
-    core.kernel.veths.endpoints.networks.return_value = [network]
+    network = Network(name="shop", subnet="172.18.0.0/16", labels={HOST_ADDRESS: "172.18.0.1"})
+    rig.kernel.veths.add("web", "172.18.0.2/16", wiring=Wiring(network=network))
     route = route_conflicts.HostRoute(IPv4Network(destination), "tun0", by_router)
     monkeypatch.setattr(route_conflicts, "host_routes", lambda: [route])
-    monkeypatch.setattr(gateway_addresses, "set_local_addresses", write := Mock())
-    await gateway_addresses.GatewayAddresses(core)._reconcile()
-    assert (network.host_address in write.call_args.args[1]) is answers
+    monkeypatch.setattr(
+        gateway_addresses, "set_local_addresses", write := Mock(gateway_addresses.set_local_addresses)
+    )
+    await gateway_addresses.GatewayAddresses(rig.core)._reconcile()
+    assert (IPv4Address("172.18.0.1") in write.call_args.args[1]) is answers

@@ -4,10 +4,12 @@ import asyncio
 from ipaddress import IPv4Address
 from types import SimpleNamespace
 from typing import Any
-from unittest.mock import AsyncMock, MagicMock, Mock
+from unittest.mock import Mock
 
 import pytest
 
+from features.feature_rig import FeatureRig
+from testlib.stand_ins import async_raising
 from tulle.errors import UserError
 from tulle.features.traefik import provider
 from tulle.instant import Instant
@@ -62,12 +64,12 @@ async def test_replicas_with_different_passwords_are_a_conflict_until_they_agree
     assert not traefik.conflicts
 
 
-async def test_a_new_daemon_waits_for_the_first_labels_of_a_host(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_new_daemon_waits_for_the_first_labels_of_a_host(
+    rig: FeatureRig, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Traefik keeps its configuration after an error, but drops the sites that a response lacks."""
-    node = MagicMock(names=Nameserver(HERE, "tulle.internal"), failed=set())
-    node.hosts.connected.return_value = {HERE}
-    rpc = Mock(call=AsyncMock(side_effect=UserError("Docker has not described its containers yet", 503)))
-    traefik = provider.Traefik(node, rpc, Mock(), Mock())
+    rig.core.rpc.call = async_raising(UserError("Docker has not described its containers yet", 503))
+    traefik = provider.Traefik(rig.node, rig.core.rpc, Mock(), Mock())
     with pytest.raises(UserError, match="not known yet"):
         await traefik.configuration()
     monkeypatch.setattr(provider, "STARTUP_WAIT", 0)
