@@ -5,13 +5,17 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from ipaddress import IPv4Interface
 from pathlib import Path
-from unittest.mock import AsyncMock, Mock
+from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
+from features.feature_rig import FeatureRig
 
 from testlib.problem_codes import provoked_alone
+from testlib.stand_ins import UNUSED, returning
 from tulle.core.networks import host_routes
 from tulle.core.networks.anti_spoofing import AntiSpoofing
+from tulle.core.routed_networks import RoutedNetworks
 from tulle.errors import UserError
 from tulle.features.membership import members
 from tulle.host.concurrency import failures
@@ -19,6 +23,7 @@ from tulle.host.vxlan.device import KernelPath
 from tulle.networks.endpoints import Change, Container, Endpoint, Endpoints
 from tulle.networks.network import SHARED
 from tulle.problems import Code
+from tulle.runtimes.docker.client import DockerClient, Inspected, State
 from tulle.runtimes.docker.hosts_file import write_attached_hosts
 from tulle.runtimes.docker.plugin.network_driver import Driver
 from tulle.runtimes.docker.plugin.networks.swarm_networks import SwarmNetworks
@@ -67,17 +72,15 @@ def test_the_addresses_of_other_containers() -> None:
 
 
 def test_the_subnets_of_other_hosts(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(host_routes, "bridge_index", Mock())
-    monkeypatch.setattr(host_routes, "reserve", step := Mock())
-    routes = host_routes.HostRoutes(
-        Mock(networks=Mock(subnets=set(), hosts=Mock(routes=set))), "tulle", Mock()
-    )
+    monkeypatch.setattr(host_routes, "bridge_index", returning(None))
+    monkeypatch.setattr(host_routes, "reserve", step := Mock(host_routes.reserve))
+    routes = host_routes.HostRoutes(FeatureRig().node, "tulle", UNUSED)
     check_cure(routes.reserve, Code.REPAIR_FAILED, "Docker may choose subnets", step, UserError("no bridge"))
 
 
 def test_a_hosts_file(tmp_path: Path) -> None:
-    found = Mock(id="web", hosts_path=str(tmp_path / "web/hosts"))
-    record = Mock(rewrite_hosts=False, extra_hosts=[("db", "10.32.0.2")])
+    found = Inspected(id="web", name="web", state=State(), hosts_path=str(tmp_path / "web/hosts"))
+    record = SimpleNamespace(rewrite_hosts=False, extra_hosts=[("db", "10.32.0.2")])
     write_attached_hosts(found, record)
     assert "the hosts file of web" in provoked_alone(Code.SETTING_UNAPPLIED, failures.problems())
     (tmp_path / "web").mkdir()
@@ -87,10 +90,11 @@ def test_a_hosts_file(tmp_path: Path) -> None:
 
 
 async def test_the_password_file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(members, "write_private", step := Mock())
-    runner = Mock(spawn=lambda work: work.close())
-    runner.node.members.gatekeeper.changed_password = b"new"
-    membership = members.Members(runner, Mock(), str(tmp_path))
+    monkeypatch.setattr(members, "write_private", step := Mock(members.write_private))
+    rig = FeatureRig()
+    rig.node.members.commands.rotate(b"new")
+    rig.runner.spawn = lambda work: work.close()  # the test writes the file itself
+    membership = members.Members(rig.runner, rig.core.rpc, str(tmp_path))
     with reported(Code.SAFEGUARD_UNWRITABLE, "the current password is not in", step, NO_MEMORY):
         await membership.write_file()
     await membership.write_file()
@@ -98,8 +102,8 @@ async def test_the_password_file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 
 
 async def test_the_default_gateway_of_docker_networks() -> None:
-    routed = Mock(reconcile=AsyncMock())
-    driver = Driver(Mock(), Mock(), Mock(), Mock(), Mock(), routed=routed)
+    routed = Mock(RoutedNetworks)
+    driver = Driver(UNUSED, UNUSED, Mock(), Mock(), UNUSED, routed=routed)
     with reported(Code.DOCKER_SERVICE_FAILED, "through docker_gwbridge", routed.reconcile, NO_MEMORY):
         await driver.route()
     await driver.route()
@@ -107,8 +111,8 @@ async def test_the_default_gateway_of_docker_networks() -> None:
 
 
 async def test_the_isolation_of_a_swarm_network() -> None:
-    engine = AsyncMock()
-    swarm = SwarmNetworks(engine, Mock())
+    engine = Mock(DockerClient)
+    swarm = SwarmNetworks(engine, UNUSED)
     with reported(Code.SETTING_UNAPPLIED, "network shop is not isolated", engine.request, UserError("busy")):
         await swarm.allocate(NetworkAllocation("shop"))
     await swarm.free(NetworkRemoval("shop"))

@@ -3,6 +3,7 @@
 import io
 import sys
 from pathlib import Path
+from types import SimpleNamespace
 from unittest.mock import Mock
 
 import msgspec
@@ -11,6 +12,7 @@ from api.fake_daemon import FakeDaemon
 from click.testing import CliRunner
 
 from cli.conftest import Run
+from testlib.stand_ins import raising
 from tulle.api.client import Refused
 from tulle.cli.commands import lifecycle
 from tulle.cli.program_name import TULLE, WEAVE
@@ -21,9 +23,9 @@ from tulle.report.schema import ContainerReport
 def test_the_service_still_starts_at_boot(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     refusal = Refused("no other host can take over the addresses", 409)
     monkeypatch.setattr(lifecycle, "service", Mock(manages=lambda _: True))
-    monkeypatch.setattr(lifecycle, "service_settings", Mock(has_password=lambda **_: False))
+    monkeypatch.setattr(lifecycle, "service_settings", SimpleNamespace(has_password=lambda **_: False))
     monkeypatch.setattr(lifecycle, "systemctl", systemctl := Mock(AT_BOOT=tmp_path))
-    monkeypatch.setattr(lifecycle, "_leave", Mock(side_effect=refusal))
+    monkeypatch.setattr(lifecycle, "_leave", raising(refusal))
     session = Mock(Session, state_dir=str(tmp_path), socket=str(tmp_path / "socket"), service_flags={})
 
     assert CliRunner().invoke(lifecycle.leave, ["--yes"], obj=session).exception is refusal

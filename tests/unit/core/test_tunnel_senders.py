@@ -8,6 +8,7 @@ from unittest.mock import AsyncMock, MagicMock, Mock
 
 import pytest
 
+from testlib.stand_ins import async_returning, raising
 from tulle.core import kernel as module
 from tulle.core.kernel import Kernel
 from tulle.datapath.tables import Hop, ShortId, Tables, sleeve_hop
@@ -151,7 +152,7 @@ async def test_the_firewall_follows_tables_that_the_kernel_takes_later(
 ) -> None:
     """The data path retries only its own maps."""
     kernel, firewall = await open_kernel(monkeypatch)
-    kernel.path.apply = Mock(side_effect=OSError("no memory"))
+    kernel.path.apply = raising(OSError("no memory"))
     with pytest.raises(OSError, match="no memory"):
         kernel.use_tables(tables("10.99.0.2"))
     await reconcile()
@@ -165,7 +166,7 @@ async def test_a_repair_that_takes_two_attempts_moves_exposed_addresses(
     kernel, _ = await open_kernel(monkeypatch)
     bridges = [Bridge(index=2), Bridge(adopted=True, index=2)]
     monkeypatch.setattr(module, "ensure_bridge", AsyncMock(side_effect=bridges))
-    monkeypatch.setattr(module, "mark_device", AsyncMock())
+    monkeypatch.setattr(module, "mark_device", async_returning(None))
     kernel._plan, kernel.sleeve, kernel.exposure, kernel.veths = Mock(), Mock(), Mock(), AsyncMock()
     kernel.path.recreate = AsyncMock(side_effect=[UserError("port in use"), Mock()])
     with pytest.raises(UserError):

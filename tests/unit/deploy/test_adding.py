@@ -3,11 +3,13 @@
 import json
 import threading
 from dataclasses import replace
+from types import SimpleNamespace
 from unittest.mock import Mock
 
 import pytest
 
 from deploy.surveys import GOOD, PACKAGE
+from testlib.stand_ins import returning
 from tulle.deploy import adding
 from tulle.deploy.adding import _undone
 from tulle.deploy.ssh import Shell
@@ -41,7 +43,9 @@ def test_no_further_host_is_changed_after_an_interruption(
     shell.run.side_effect = AssertionError
     cancelled.set()
     with pytest.raises(UserError, match="interrupted"):
-        adding.add(shell, PACKAGE, adding.Cluster(Mock(get_json=lambda _: report), cancelled), print)
+        adding.add(
+            shell, PACKAGE, adding.Cluster(SimpleNamespace(get_json=lambda _: report), cancelled), print
+        )
 
 
 def test_a_new_host_keeps_its_own_limits_of_published_ports(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -50,15 +54,15 @@ def test_a_new_host_keeps_its_own_limits_of_published_ports(monkeypatch: pytest.
         "--published-addresses": "0.0.0.0/0",
         "--published-ports": "80",
     }
-    client = Mock(
-        post=Mock(return_value={"peers": [], "invitation": "", "options": [], "inherited": inherited})
+    client = SimpleNamespace(
+        post=returning({"peers": [], "invitation": "", "options": [], "inherited": inherited})
     )
     own = {"--container-ipv6": "on-request", "--published-addresses": "192.0.2.7"}
     outputs = {
         "/usr/bin/tulle set --json": json.dumps({"options": own}),
         "tulle report": json.dumps({"Router": {"Name": "h2", "NickName": "h2"}}),
     }
-    shell, changes = Mock(run=lambda script: outputs.get(script, "")), {}
+    shell, changes = SimpleNamespace(run=lambda script: outputs.get(script, "")), {}
     monkeypatch.setattr(adding, "_change_settings", lambda _, settings: changes.update(settings))
     monkeypatch.setattr(adding.Cluster, "address", lambda *_: "")
     monkeypatch.setattr(adding.Cluster, "wait_for", lambda *_: True)

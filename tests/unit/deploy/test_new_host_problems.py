@@ -4,6 +4,7 @@ from unittest.mock import Mock
 
 import pytest
 
+from testlib.stand_ins import raising
 from tulle.deploy import new_host_problems as module
 from tulle.deploy.new_host_problems import new_host_problems
 from tulle.errors import UserError
@@ -21,6 +22,6 @@ def test_problems_of_the_first_moments_are_awaited(monkeypatch: pytest.MonkeyPat
 
 
 def test_the_command_succeeds_without_a_report() -> None:
-    assert new_host_problems(Mock(side_effect=UserError("no response"))) == [
+    assert new_host_problems(raising(UserError("no response"))) == [
         "note: cannot check for problems: no response"
     ]

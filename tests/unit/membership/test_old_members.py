@@ -2,11 +2,14 @@
 
 import math
 from pathlib import Path
-from unittest.mock import AsyncMock, Mock
+from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
+from features.feature_rig import FeatureRig
 
 from membership.members_lab import Lab, shake_hands
+from tulle.core.node.runner import NodeRunner
 from tulle.features.membership.members import Members
 from tulle.membership.channel import MembersChannel, ThisHost
 from tulle.membership.former_hosts import DAY
@@ -80,9 +83,15 @@ def test_a_removed_host_that_is_still_in_the_topology_does_not_block_a_rotation(
     lab = Lab(2)
     lab.introduce()
     lab.hosts[1].commands.remove(PeerName(2))
-    mesh = Mock(self_name=1, peers=lambda: dict.fromkeys((1, 2)), label=str, neighbours_with_keys=set)
+    mesh = SimpleNamespace(
+        self_name=1, peers=lambda: dict.fromkeys((1, 2)), label=str, neighbours_with_keys=set
+    )
     members = Members(
-        Mock(node=Mock(members=lab.hosts[1], mesh=mesh), spawn=lambda work: work.close()), Mock(), tmp_path
+        Mock(
+            NodeRunner, node=SimpleNamespace(members=lab.hosts[1], mesh=mesh), spawn=lambda work: work.close()
+        ),
+        FeatureRig().core.rpc,
+        tmp_path,
     )
     assert members._check_keyless_hosts(force=False) == []
 
@@ -91,7 +100,9 @@ async def test_a_rotation_does_not_list_its_own_host_as_outdated(tmp_path: Path)
     """A host confirms a change in its next description, which may follow the command's response."""
     lab = Lab(2)
     lab.introduce()
-    mesh = Mock(self_name=1, peers=dict, neighbours_with_keys=set)
-    node = Mock(members=lab.hosts[1], mesh=mesh, hosts=Mock(others=list))
-    members = Members(Mock(node=node, spawn=lambda work: work.close(), saved=AsyncMock()), Mock(), tmp_path)
+    mesh = SimpleNamespace(self_name=1, peers=dict, neighbours_with_keys=set)
+    node = SimpleNamespace(members=lab.hosts[1], mesh=mesh, hosts=SimpleNamespace(others=list))
+    members = Members(
+        Mock(NodeRunner, node=node, spawn=lambda work: work.close()), FeatureRig().core.rpc, tmp_path
+    )
     assert len((await members.rotate("new password", force=False)).outdated) == 1

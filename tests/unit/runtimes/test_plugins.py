@@ -2,10 +2,12 @@
 
 import os
 from pathlib import Path
-from unittest.mock import AsyncMock, Mock
+from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 
+from testlib.stand_ins import UNUSED
 from tulle.networks.network import Network
 from tulle.runtimes import plugins
 from tulle.runtimes.installed_files import InstalledFiles
@@ -23,13 +25,13 @@ class Host:
             all=lambda: list(live.values()),
             remove=lambda network, pruned: live.pop(network.id),
             restore=lambda ident: live.update({ident: SHOP}),
-            channel=Mock(live=live, live_or_pruned={SHOP.id: SHOP}.get),
+            channel=SimpleNamespace(live=live, live_or_pruned={SHOP.id: SHOP}.get),
         )
         self.files, self._directory = InstalledFiles("tulle", root=root), root / NETWORKS
         monkeypatch.setattr(PodmanFiles, "calls_plugins", True)
         monkeypatch.setattr(plugins, "installed_files", lambda *_: self.files)
         monkeypatch.setattr(plugins, "Connecting", lambda *_: Mock(networks=networks))
-        self.plugins = plugins.Plugins(Mock(networks=networks, records=()), AsyncMock())
+        self.plugins = plugins.Plugins(Mock(networks=networks, records=()), UNUSED)
         self.plugins.update()
         os.utime(self._directory, (0, 0))  # so that the next change has another time
 

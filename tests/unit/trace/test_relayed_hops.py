@@ -1,12 +1,13 @@
 """``trace`` and the map name the relay, and ``trace`` tells a kernel relay from the relayed sleeve."""
 
 import asyncio
-from unittest.mock import AsyncMock, MagicMock, Mock
 
 import pytest
+from features.feature_rig import FeatureRig
 from msgspec import structs
 from report.reports import recorded
 
+from testlib.stand_ins import UNUSED, async_returning
 from tulle.features.map.host_view import host_view
 from tulle.features.trace.hops import Hops
 from tulle.report.schema import (
@@ -45,7 +46,7 @@ def container_on(number: int) -> End:
 
 @pytest.mark.parametrize(("kernel_transport", "shown"), [("wireguard", "wireguard"), ("", "sleeve")])
 def test_trace_shows_the_transport_of_the_relayed_traffic(kernel_transport: str, shown: str) -> None:
-    hops = Hops(Mock(), Mock(), AsyncMock(return_value=report_of_h1(kernel_transport)))
+    hops = Hops(FeatureRig().core.rpc, UNUSED, async_returning(report_of_h1(kernel_transport)))
     first = asyncio.run(hops.hop(PEER_IDS["h3"]))
     second = Hop(at="h2", to="h3", transport="wireguard", rtt=2.0)
     path = TracedPath(
@@ -68,7 +69,6 @@ def test_a_failed_dial_to_another_address_does_not_hide_a_connection() -> None:
         address="198.51.100.2:6783", outbound=True, state="retrying", info="", peer=link.peer
     )
     report = structs.replace(report, router=structs.replace(report.router, connections=[link, failed]))
-    hops = Hops(
-        Mock(), MagicMock(**{"__getitem__.return_value.address": None}), AsyncMock(return_value=report)
-    )
+    rig = FeatureRig()
+    hops = Hops(rig.core.rpc, rig.node.hosts, async_returning(report))
     assert asyncio.run(hops.hop(link.peer)).transport == "wireguard"

@@ -5,6 +5,7 @@ from unittest.mock import Mock
 import pytest
 from click.testing import CliRunner
 
+from tulle.api.client import Client
 from tulle.cli.commands.publishing import list_ports, remove
 from tulle.cli.session import Session
 from tulle.resources.port_forms import Port
@@ -20,7 +21,7 @@ from tulle.resources.port_forms import Port
     ],
 )
 def test_a_removed_port_that_a_label_still_publishes(remaining: Port, is_noted: bool) -> None:
-    session = Mock(Session, client=Mock())
+    session = Mock(Session, client=Mock(Client))
     session.client.get_json.return_value = {"ports": [{"port": str(remaining), "name": "web"}]}
     result = CliRunner().invoke(remove, ["443"], obj=session)
     assert result.exit_code == 0
@@ -47,7 +48,7 @@ DENY = "; passes the default deny of ip filter FORWARD"
     ],
 )  # fmt: skip
 def test_the_list_says_who_can_connect(port: str, subnets: list[str], state: str) -> None:
-    session = Mock(Session, client=Mock())
+    session = Mock(Session, client=Mock(Client))
     row = ROW | {"port": port, "firewalls": ["ip filter FORWARD"]}
     session.client.get_json.return_value = LISTING | {"ports": [row], "subnets": subnets}
     assert CliRunner().invoke(list_ports, [], obj=session).output.endswith(f"  {state}\n")
@@ -70,7 +71,7 @@ def test_the_list_says_when_allow_rules_restrict_all_backends(
 ) -> None:
     row = ROW | {"port": "8443/tcp", "containers": ["10.32.0.1:443", "10.32.0.2:443"]}
     rules = [{"address": "10.32.0.1", **first}, {"address": "10.32.0.2", **second}]
-    session = Mock(Session, client=Mock())
+    session = Mock(Session, client=Mock(Client))
     session.client.get_json.return_value = LISTING | {"ports": [row], "containers": rules}
     who = "clients in its allow rules" if is_restricted else "everybody"
     assert CliRunner().invoke(list_ports, [], obj=session).output.endswith(f"  open to {who}\n")

@@ -6,6 +6,7 @@ import msgspec
 import pytest
 from click.testing import CliRunner
 
+from tulle.api.client import Client
 from tulle.cli.commands.trace import trace
 from tulle.cli.session import Session
 from tulle.trace.facts import Found
@@ -17,7 +18,7 @@ def printed(reached: bool, statuses: str, *words: str) -> list[str]:
         {"place": place, "detail": "", "status": status, "text": "facts", "advice": "advice"}
         for place, status in zip(("web", "h1 → h3", "db"), statuses.split(), strict=True)
     ]
-    session = Mock(Session, client=Mock())
+    session = Mock(Session, client=Mock(Client))
     session.client.get_json.return_value = {"reached": reached, "steps": steps}
     result = CliRunner().invoke(trace, ["web", *words], obj=session, standalone_mode=False)
     assert result.return_value == (0 if reached else 1)
@@ -45,7 +46,7 @@ def test_the_verdict_is_last(reached: bool, statuses: str, words: str, verdict: 
 
 def test_an_external_address_is_not_called_unreachable() -> None:
     """No packet was sent to it."""
-    session = Mock(Session, client=Mock())
+    session = Mock(Session, client=Mock(Client))
     session.client.get_json.return_value = msgspec.to_builtins(missing("192.0.2.1", Found(), []))
     result = CliRunner().invoke(trace, ["web", "192.0.2.1:443"], obj=session, standalone_mode=False)
     assert result.return_value == 1

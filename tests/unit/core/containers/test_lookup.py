@@ -1,9 +1,11 @@
 """Which DNS names mean a container, and why a container is not found."""
 
-from unittest.mock import AsyncMock, Mock
+from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 
+from testlib.stand_ins import UNUSED, async_raising, async_returning
 from tulle.core.containers.lookup import ContainerLookup, NotAttachable, begins_name, has_name
 from tulle.errors import UserError
 from tulle.networks.endpoints import Endpoints
@@ -48,7 +50,7 @@ def test_a_name_in_another_domain_matches_too() -> None:
     ],
 )
 async def test_advice_comes_from_the_fields_of_an_error(error: UserError, expected: Found) -> None:
-    docker = Mock(network_of=AsyncMock(side_effect=error))
-    no_containers = AsyncMock(return_value=[])
-    lookup = ContainerLookup(Mock(), Mock(ipam=None), Endpoints(), no_containers, AsyncMock(), docker)
+    docker = SimpleNamespace(network_of=async_raising(error))
+    no_containers = async_returning([])
+    lookup = ContainerLookup(Mock(), Mock(ipam=None), Endpoints(), no_containers, UNUSED, docker)
     assert await lookup.find("web") == expected

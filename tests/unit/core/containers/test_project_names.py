@@ -1,8 +1,11 @@
 """The names that a Compose project has on other hosts outlast these hosts, and a restart of the daemon."""
 
 import json
+from types import SimpleNamespace
 from unittest.mock import Mock
 
+from core.fakes import FakeVeths
+from testlib.stand_ins import UNUSED, returning
 from tulle.core.containers.inventory import ContainerInfo, Runtime
 from tulle.core.containers.project_names import KIND, ProjectNames
 from tulle.events import Save
@@ -27,12 +30,12 @@ def names_after_start(
         disk[record.key] = record.value
 
     node, inventory = Mock(), Mock(__iter__=lambda _: iter(containers), of=lambda _: WEB)
-    node.hosts.all.return_value = [Mock(id=MEMBER)]
+    node.hosts.all.return_value = [SimpleNamespace(id=MEMBER)]
     node.networks.hosts.project_entries.return_value = advertised
     records = [Record(KIND, key, value) for key, value in disk.items() if value]
-    projects = ProjectNames(node, inventory, Mock(), Mock(), "tulle", records, keep)
+    projects = ProjectNames(node, inventory, UNUSED, returning(None), "tulle", records, keep)
     projects.start()
-    return projects.project_of(Mock()).names
+    return projects.project_of(FakeVeths().add("web", "10.40.0.1/24")).names
 
 
 def test_a_name_stays_until_its_host_gives_it_up() -> None:
@@ -63,10 +66,10 @@ def test_only_a_failed_member_keeps_the_ids_of_its_containers() -> None:
 
 def test_only_changes_are_advertised() -> None:
     advertise, inventory = Mock(), Mock(endpoints_of=Mock(return_value=[]))
-    projects = ProjectNames(Mock(networks=None), inventory, Mock(), advertise, "tulle", [], Mock())
+    projects = ProjectNames(SimpleNamespace(networks=None), inventory, UNUSED, advertise, "tulle", [], UNUSED)
     projects.update(None, WEB)
     advertise.assert_not_called()
-    for endpoints in ([Mock()], [Mock()], [], []):
+    for endpoints in ([UNUSED], [UNUSED], [], []):
         inventory.endpoints_of.return_value = endpoints
         projects.update(WEB, WEB)
     assert [bool(call.args[1]) for call in advertise.call_args_list] == [True, False]

@@ -10,6 +10,7 @@ from node.world import RANGE
 
 from core.node.runner_rig import Rig
 from testlib.multicast_groups import group_of
+from testlib.stand_ins import UNUSED, raising
 from tulle.core.dns.schema import NameRequest
 from tulle.core.ipam.addresses import if_alive, while_alive
 from tulle.core.networks.addresses import NetworkAddresses
@@ -90,7 +91,7 @@ async def test_an_address_is_released_if_its_write_fails(rig: Rig) -> None:
 @pytest.mark.parametrize("subnet", ["172.20.0.0/24", "10.40.0.0/24"])
 async def test_an_address_on_a_network_takes_exactly_one_commit(rig: Rig, subnet: str) -> None:
     channel, network = NetworkChannel(rig.member.node.hosts.me), Network(name="shop", subnet=subnet)
-    addresses = NetworkAddresses(rig.addresses, lambda: channel, Mock(), Mock())
+    addresses = NetworkAddresses(rig.addresses, lambda: channel, UNUSED, Mock())
     await addresses.allocate(network, "c1")
     with patch.object(
         WriteAhead, "_start_write", autospec=True, side_effect=WriteAhead._start_write
@@ -276,7 +277,7 @@ async def test_a_failing_subscriber_does_not_stop_the_later_ones(
     rig: Rig, caplog: pytest.LogCaptureFixture
 ) -> None:
     later = Mock()
-    for handler in Mock(side_effect=OSError("no memory")), later:
+    for handler in raising(OSError("no memory")), later:
         rig.runner.subscribe(NetworksChanged, handler)
     rig.runner._execute(NetworksChanged())
     later.assert_called_once()

@@ -6,12 +6,12 @@ from contextlib import closing
 from ipaddress import IPv4Address, IPv4Network
 from pathlib import Path
 from random import Random
-from unittest.mock import MagicMock
 
 import pytest
 from names.builders import OTHER, START, THIRD, nameserver
 
 from testlib.released_states import VERSIONS, write_state
+from testlib.stand_ins import UNUSED
 from tulle.core.containers.attachments import Attachments
 from tulle.daemon.state.identity import saved_name
 from tulle.daemon.state.migration import migrate
@@ -66,7 +66,7 @@ def test_the_state_of_0_1_opens_whole(opened: Open) -> None:
     names = Nameserver(name, "tulle.internal", records)
     assert names.lookup("legacy.tulle.internal.") == (IPv4Address("192.0.2.80"),)
     assert len(names.entries()) == 5
-    networks = NetworkRecords(MagicMock(), records, None).all()
+    networks = NetworkRecords(UNUSED, records, None).all()
     assert {str(network.subnet) for network in networks} == {"10.32.0.0/16", "10.40.1.0/24"}
     (record,) = Attachments(records)
     assert record.names == ("byhand.tulle.internal.",)
@@ -76,9 +76,9 @@ def test_the_state_of_0_1_opens_whole(opened: Open) -> None:
 def test_containers_rules_and_settings_stay(opened: Open, version: str) -> None:
     records = opened(version)
     assert {record.hostname or record.names[0] for record in Attachments(records)} == {"web", "db"}
-    assert [policy.text for policy in PolicyStore(records, MagicMock()).all().values()] == ["db:80"]
+    assert [policy.text for policy in PolicyStore(records, UNUSED).all().values()] == ["db:80"]
     assert len(SettingsChannel(records).all()) == 2  # a published port and a gateway
-    assert len(NetworkRecords(MagicMock(), records, None).all()) == (version == "0.8")
+    assert len(NetworkRecords(UNUSED, records, None).all()) == (version == "0.8")
 
 
 @pytest.mark.parametrize("version", ["0.3", "0.5", "0.10", "0.12", "0.15", "0.16"])
@@ -87,12 +87,10 @@ def test_docker_containers_and_the_names_of_other_hosts_stay(opened: Open, versi
     records = opened(version)
     (attached,) = (record for record in Attachments(records) if record.engine == "docker")
     assert (attached.hostname, list(map(str, attached.addresses))) == ("attached", ["10.32.0.2/12"])
-    assert "10.77.0.0/24" in {
-        network.subnet_text for network in NetworkRecords(MagicMock(), records, None).all()
-    }
+    assert "10.77.0.0/24" in {network.subnet_text for network in NetworkRecords(UNUSED, records, None).all()}
     hosts = snapshot.decode(record for record in records if record.kind == snapshot.KIND)
     assert "db-h2.tulle.internal." in {row[0] for host in hosts.values() for row in host.names}
-    rules = [policy.text for policy in PolicyStore(records, MagicMock()).all().values()]
+    rules = [policy.text for policy in PolicyStore(records, UNUSED).all().values()]
     assert rules == ([] if version in ("0.3", "0.5") else ["web:80"])
 
 

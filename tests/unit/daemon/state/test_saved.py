@@ -4,10 +4,10 @@ from contextlib import closing
 from ipaddress import IPv4Network
 from pathlib import Path
 from random import Random
-from unittest.mock import Mock
 
 import pytest
 
+from testlib.stand_ins import UNUSED
 from tulle.config.options import LaunchOptions
 from tulle.daemon.state.identity import (
     machine_record,
@@ -115,13 +115,13 @@ JOINED = [*targets_records({"a": 3, "b": 2}), launch_peers_record(["a", "b"]), s
 @pytest.mark.parametrize(
     ("records", "options", "seeds"),
     [
-        ([], LaunchOptions(peers=("a", "b"), invitation=Mock()), ["a", "b"]),
+        ([], LaunchOptions(peers=("a", "b"), invitation=UNUSED), ["a", "b"]),
         ([], LaunchOptions(peers=("a", "b")), []),
         (OF_RELEASE, LaunchOptions(peers=("a",)), ["a"]),
         (OF_RELEASE, LaunchOptions(peers=("a",), password="secret"), []),
         (OF_RELEASE, LaunchOptions(peers=("a",), kubernetes=True), []),
         (JOINED, LaunchOptions(peers=("new", "a", "b")), ["a"]),
-        (JOINED, LaunchOptions(peers=("new", "b"), invitation=Mock()), ["new"]),
+        (JOINED, LaunchOptions(peers=("new", "b"), invitation=UNUSED), ["new"]),
     ],
 )
 def test_seeds_are_the_peers_of_a_join(
@@ -180,7 +180,7 @@ def test_only_a_kubernetes_node_keeps_its_tunnels_when_it_starts_with_another_pa
     def mark(password: str) -> str:
         trusted = (IPv4Network("192.0.2.0/24"),)
         options = LaunchOptions(password=password, trusted_subnets=trusted, kubernetes=kubernetes)
-        return saved_password_mark(options, Mock(), records, Random(2))
+        return saved_password_mark(options, UNUSED, records, Random(2))
 
     before, after = mark("first"), mark("rotated")
     assert before

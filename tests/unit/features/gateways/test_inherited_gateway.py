@@ -1,11 +1,13 @@
 """A new daemon keeps the previous one's gateway while gossip arrives in any order, with a virtual clock."""
 
+from types import SimpleNamespace
 from unittest.mock import MagicMock, Mock
 
 import pytest
 from node.host_rows import host_row
 
 from testlib.problem_codes import provoked
+from testlib.stand_ins import UNUSED
 from tulle.datapath.tables import ShortId
 from tulle.features.gateways import egress, hosts
 from tulle.features.gateways.earlier_routes import EarlierRoutes
@@ -25,13 +27,13 @@ EVERYWHERE = Destination(0, INTERNET)
 async def test_a_setting_that_arrives_late_waits_for_its_host(
     delay: float, expected: ShortId, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    clock = Mock(mono=0.0)
+    clock = SimpleNamespace(mono=0.0)
     for module in (egress, hosts):
         monkeypatch.setattr(module, "now", lambda: clock)
     monkeypatch.setattr(egress, "_attached", set)
     caplog.set_level("INFO")
     node = Mock(reachable=set(), drained=set(), members=None, networks=None)
-    node.mesh = Mock(self_name=OWN, short_ids={OWN_ID: OWN}, nickname="h{}".format)
+    node.mesh = SimpleNamespace(self_name=OWN, short_ids={OWN_ID: OWN}, nickname="h{}".format)
     node.hosts = MagicMock(connected=lambda: {OWN})
     node.hosts.__getitem__.side_effect = lambda peer: host_row(peer, f"h{peer}")
     node.forwards_to.return_value = False
@@ -39,7 +41,7 @@ async def test_a_setting_that_arrives_late_waits_for_its_host(
     path = Mock(**{"tables.self_id": OWN_ID, "container_maps.egress.standby.written": {}})
     earlier = EarlierRoutes({EVERYWHERE: OTHER_ID}, OWN_ID)
     gateways = egress.EgressGateways(
-        Mock(node=node), hosts.GatewayHosts(node), GatewayReports(), Mock(), earlier
+        SimpleNamespace(node=node), hosts.GatewayHosts(node), GatewayReports(), UNUSED, earlier
     )
 
     async def active_after(seconds: float) -> ShortId:

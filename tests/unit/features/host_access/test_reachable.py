@@ -1,10 +1,11 @@
 """Which containers the processes of a host reach."""
 
 from ipaddress import IPv4Interface, IPv4Network
-from unittest.mock import AsyncMock, Mock
+from unittest.mock import AsyncMock
 
 import pytest
 
+from testlib.stand_ins import UNUSED
 from tulle.features.host_access.reachable import ReachableContainers
 from tulle.networks.endpoints import DOCKER_NETWORK, Endpoint
 from tulle.networks.network import Network
@@ -14,8 +15,8 @@ from tulle.networks.network import Network
 async def test_a_container_on_an_isolated_network_is_listed_by_its_ipv4_address(ipv6: bool) -> None:
     table, address = AsyncMock(addresses=set()), IPv4Interface("172.20.0.2/24")
     network = Network(name="shop", subnet=str(address.network))
-    endpoint = Endpoint(Mock(), network, (address,), "", "eth0", "te1", 1, DOCKER_NETWORK, ipv6=ipv6)
-    reachable = ReachableContainers(table, IPv4Network("10.32.0.0/12"), Mock(), list)
+    endpoint = Endpoint(UNUSED, network, (address,), "", "eth0", "te1", 1, DOCKER_NETWORK, ipv6=ipv6)
+    reachable = ReachableContainers(table, IPv4Network("10.32.0.0/12"), UNUSED, list)
     reachable.routes_seen([])
     reachable.endpoint_changed(None, endpoint)
     await reachable._update()
@@ -25,11 +26,11 @@ async def test_a_container_on_an_isolated_network_is_listed_by_its_ipv4_address(
 async def test_a_start_or_a_stop_does_not_list_the_routes_of_all() -> None:
     table, network = AsyncMock(addresses=set()), Network(name="shop", subnet="172.20.0.0/24")
     table.change.side_effect = lambda reached, _gone: table.addresses.update(reached)
-    reachable = ReachableContainers(table, IPv4Network("10.32.0.0/12"), Mock(), list)
+    reachable = ReachableContainers(table, IPv4Network("10.32.0.0/12"), UNUSED, list)
     reachable.routes_seen([])
     for number in range(2, 12):
         address = IPv4Interface(f"172.20.0.{number}/24")
-        endpoint = Endpoint(Mock(), network, (address,), "", "", "", 1, DOCKER_NETWORK)
+        endpoint = Endpoint(UNUSED, network, (address,), "", "", "", 1, DOCKER_NETWORK)
         reachable.endpoint_changed(None, endpoint)
         await reachable._update()
     table.addresses.remove(int(address.ip))

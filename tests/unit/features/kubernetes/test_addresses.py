@@ -1,5 +1,6 @@
 """At which addresses other nodes are dialled, and which failed dials are reported."""
 
+from types import SimpleNamespace
 from unittest.mock import Mock
 
 import msgspec
@@ -25,7 +26,7 @@ def node(name: str, annotation: str = "", **addresses: str) -> Node:
 async def test_an_unreached_node_is_dialled_at_its_external_ip(
     rig: FeatureRig, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    server, clock = node("server", InternalIP=PRIVATE, ExternalIP=PUBLIC), Mock(mono=0)
+    server, clock = node("server", InternalIP=PRIVATE, ExternalIP=PUBLIC), SimpleNamespace(mono=0)
     monkeypatch.setattr(unreached, "now", lambda: clock)
     nodes, mesh = Mock(own=node("worker"), all=[server], connected=dict), rig.node.mesh
     nodes.registry.only = KeyValues(data={registry.peer_entry(PEER): "server"})
@@ -53,5 +54,8 @@ def test_annotated_nodes_behind_one_router_try_their_internal_ips() -> None:
 
 @pytest.mark.parametrize(("linked_at", "hidden"), [(PRIVATE, {f"{PUBLIC}:6783"}), ("198.51.100.1", set())])
 def test_an_annotation_need_not_work_on_its_own_lan(linked_at: str, hidden: set[str]) -> None:
-    target, link = Mock(target=PUBLIC, address=(PUBLIC, 6783)), Mock(peer=PEER, remote=(linked_at, 40000))
+    target, link = (
+        SimpleNamespace(target=PUBLIC, address=(PUBLIC, 6783)),
+        SimpleNamespace(peer=PEER, remote=(linked_at, 40000)),
+    )
     assert bypassed_annotations({PEER: node("other", PUBLIC, InternalIP=PRIVATE)}, [target], [link]) == hidden

@@ -1,10 +1,12 @@
 """Which addresses tulle assigns beside flannel, and when it removes flannel."""
 
 from ipaddress import IPv4Network
-from unittest.mock import AsyncMock, Mock
+from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 
+from testlib.stand_ins import async_returning
 from tulle.features.kubernetes.migration import CLEANUP, LABEL, Migration, free_block
 from tulle.resources.kubernetes import KeyValues, Metadata, Node
 
@@ -30,7 +32,7 @@ async def test_flannel_stays_until_its_use_on_other_nodes_is_known(
     config_map: KeyValues | None, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     own = Node(metadata=Metadata(name="n1", labels={LABEL: CLEANUP}))
-    nodes = Mock(own=own, all=[own], registry=Mock(only=config_map), publish=AsyncMock())
+    nodes = Mock(own=own, all=[own], registry=SimpleNamespace(only=config_map), publish=async_returning(None))
     monkeypatch.setattr(Migration, "_apply", apply := Mock())
     await Migration(Mock(), nodes, None)._reconcile()
     apply.assert_called_once_with(may_remove=config_map is not None)

@@ -3,14 +3,16 @@
 import asyncio
 from collections.abc import Iterator
 from dataclasses import replace
+from types import SimpleNamespace
 from typing import Any
-from unittest.mock import AsyncMock, Mock
+from unittest.mock import Mock
 
 import pytest
 from virtual_clock import VirtualLoop
 
 from features.kubernetes.fake_api import FakeApi
 from testlib.problem_codes import provoked, provoked_alone
+from testlib.stand_ins import UNUSED, async_returning
 from tulle.features.kubernetes import nodes as module
 from tulle.features.kubernetes import registry
 from tulle.features.kubernetes.client import NODES
@@ -45,7 +47,7 @@ class Cluster:
 
     def start(self, name: str) -> Nodes:
         core = Mock(records=[])
-        core.options.nickname, core.runner.saved, core.runner.node.members = name, AsyncMock(), None
+        core.options.nickname, core.runner.saved, core.runner.node.members = name, async_returning(None), None
         hosts, allocator = core.runner.node.hosts, core.addresses.allocator
         hosts.me, allocator.ring = PEERS[name], RING
         hosts.others = lambda: sorted(self.reachable[name])
@@ -59,10 +61,10 @@ class Cluster:
                 for entry in allocator.ring.entries
             )
             allocator.ring = replace(allocator.ring, entries=entries)
-            return Mock(addresses=100)
+            return SimpleNamespace(addresses=100)
 
         core.addresses.takeover, core.addresses.held_by = takeover, lambda _: []
-        nodes = Nodes(core, self.api, Mock())
+        nodes = Nodes(core, self.api, UNUSED)
         for part in (*nodes.watches, *nodes.checks):
             self._tasks.add(self._runner.get_loop().create_task(part.run()))
         return nodes

@@ -10,6 +10,7 @@ import pytest
 from virtual_clock import VirtualLoop
 
 from features.kubernetes.fake_api import FakeApi
+from testlib.stand_ins import UNUSED, returning
 from tulle.core.requests import ConnectRequest
 from tulle.errors import UserError
 from tulle.features.kubernetes import policies as module
@@ -64,7 +65,7 @@ class Node:
 
         self.api.put(PODS, POD)
         return self._runner.get_loop().create_task(
-            self._pods.connect(ConnectRequest(Mock(), pod=POD.key), attach)
+            self._pods.connect(ConnectRequest(UNUSED, pod=POD.key), attach)
         )
 
 
@@ -75,7 +76,7 @@ def node(monkeypatch: pytest.MonkeyPatch) -> Iterator[Node]:
 
     monkeypatch.setattr(asyncio, "to_thread", without_thread)
     monkeypatch.setattr(module, "PolicyTables", Mock())
-    monkeypatch.setattr(conntrack, "forget_addresses", Mock())
+    monkeypatch.setattr(conntrack, "forget_addresses", returning(None))
     with asyncio.Runner(loop_factory=VirtualLoop) as runner:
         yield Node(runner)
 

@@ -12,6 +12,7 @@ from virtual_clock import VirtualLoop
 from features.feature_rig import FeatureRig
 from features.kubernetes.fake_api import FakeApi
 from testlib.problem_codes import provoked_alone
+from testlib.stand_ins import UNUSED
 from tulle.features.kubernetes import password, policies
 from tulle.features.kubernetes.peer_addresses import PeerAddresses
 from tulle.host.firewall.kubernetes.pods_policy import KernelSupport
@@ -25,7 +26,7 @@ def test_a_secret_that_is_missing_or_has_another_password(rig: FeatureRig) -> No
     async def scenario() -> None:
         api: Any = FakeApi()
         rig.node.members.commands.rotate(b"ours")
-        secret = password.PasswordSecret(rig.core, api, Mock())
+        secret = password.PasswordSecret(rig.core, api, UNUSED)
         watching = asyncio.create_task(secret.watch.run())
         await asyncio.sleep(1)
         assert "is missing" in provoked_alone(Code.KUBE_MANIFEST_INCOMPLETE, secret.problems())
@@ -43,7 +44,7 @@ def test_a_secret_that_is_missing_or_has_another_password(rig: FeatureRig) -> No
 async def test_policies_that_the_kernel_rejects(monkeypatch: pytest.MonkeyPatch) -> None:
     tables = Mock(**{"write.side_effect": OSError(errno.EOPNOTSUPP, "not supported")})
     monkeypatch.setattr(policies, "PolicyTables", lambda *_: tables)
-    enforcer = policies.Policies(Mock(), "n1", dict, "tulle", KernelSupport(), ())
+    enforcer = policies.Policies(UNUSED, "n1", dict, "tulle", KernelSupport(), ())
     enforcer.set_peers(PeerAddresses())
     for watch in enforcer.watches:
         watch.is_complete = True

@@ -1,6 +1,7 @@
 """What the links of the mesh show about an InternalIP."""
 
 from ipaddress import IPv4Address
+from types import SimpleNamespace
 from unittest.mock import Mock
 
 import pytest
@@ -21,6 +22,6 @@ NODE, OTHER = PeerName(2), PeerName(3)
     ],
 )
 async def test_a_link_at_the_address(ip: str, peer: PeerName, translated: bool, expected: Found) -> None:
-    mesh = Mock(links=lambda: [Mock(peer=peer, remote=(ip, 6783), translated=translated)])
+    mesh = Mock(links=lambda: [SimpleNamespace(peer=peer, remote=(ip, 6783), translated=translated)])
     (finding,) = (await Underlay(mesh).survey({IPv4Address(ip): NODE}, set(), repeats=True)).values()
     assert finding.kind is expected

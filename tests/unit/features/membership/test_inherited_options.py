@@ -6,6 +6,7 @@ from unittest.mock import AsyncMock, MagicMock
 
 import pytest
 
+from testlib.stand_ins import UNUSED
 from tulle.config.options import LaunchOptions, as_texts, parse_options
 from tulle.errors import UserError
 from tulle.features.membership import inherited_options
@@ -136,7 +137,7 @@ async def connected_later(
     ``addresses``: the neighbours' response to the request for their ``--published-addresses``.
     ``seeds``: the hosts that have bootstrapped IPAM.
     """
-    options = LaunchOptions(peers=tuple(peers.split()), invitation=MagicMock() if has_token else None)
+    options = LaunchOptions(peers=tuple(peers.split()), invitation=UNUSED if has_token else None)
     core = MagicMock(options=options, records=[await inherit(options, None)])
     mesh, move, restart, open_ports = core.runner.node.mesh, Move(), MagicMock(), MagicMock()
     mesh.links.return_value = [

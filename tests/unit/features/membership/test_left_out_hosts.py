@@ -1,9 +1,11 @@
 """Whom ``cluster encrypt`` makes a member, and between whom it requires an open UDP port."""
 
+from types import SimpleNamespace
 from unittest.mock import AsyncMock, MagicMock, Mock
 
 import pytest
 
+from testlib.stand_ins import UNUSED
 from tulle.errors import UserError
 from tulle.features.membership import locking
 from tulle.features.membership.locking import Locking, Ready
@@ -15,7 +17,7 @@ def on_first_host(
     monkeypatch: pytest.MonkeyPatch, responses: dict[int, Ready | UserError], routed_afterwards: set[int]
 ) -> Locking:
     """The survey gets ``responses``. Until then, exactly those hosts are connected. h3's key is stored."""
-    hosts = {peer: Mock(id=peer, display_name=f"h{peer}", address=None) for peer in (1, 2, 3)}
+    hosts = {peer: SimpleNamespace(id=peer, display_name=f"h{peer}", address=None) for peer in (1, 2, 3)}
     for host in hosts.values():
         host.name = host.display_name
     monkeypatch.setattr(locking, "find_among", lambda name, _: hosts[int(name[1])])
@@ -28,8 +30,8 @@ def on_first_host(
         node.hosts.routed.return_value = routed_afterwards
         return responses
 
-    core = Mock(runner=Mock(node=node), disk=AsyncMock(), rpc=Mock(call_each=call_each))
-    return Locking(Mock(), core, HostKey(bytes(32)), [], Mock(), Mock())
+    core = SimpleNamespace(runner=SimpleNamespace(node=node), disk=AsyncMock(), rpc=Mock(call_each=call_each))
+    return Locking(Mock(), core, HostKey(bytes(32)), [], UNUSED, UNUSED)
 
 
 @pytest.mark.parametrize(("without", "blocked"), [("h3", []), ("h2", ["h1 and h3"])])

@@ -3,10 +3,11 @@
 import asyncio
 from collections.abc import AsyncIterator
 from pathlib import Path
-from unittest.mock import AsyncMock, MagicMock, Mock
+from unittest.mock import MagicMock, Mock
 
 import pytest
 
+from testlib.stand_ins import UNUSED, async_returning, returning
 from tulle.errors import UserError
 from tulle.features.policy.feature import Policy
 from tulle.features.policy.outside_copy import OutsideCopy
@@ -20,9 +21,9 @@ DB = "d" * 64
 async def policy(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Policy]:
     """The feature on a host with one Docker container."""
     core = MagicMock(options=Mock(state_dir=str(tmp_path / "state")))
-    core.runner.saved, core.rpc.call_others = AsyncMock(), AsyncMock(return_value={})
-    feature = Policy(core, None, Mock())
-    monkeypatch.setattr(feature._commands, "_find", AsyncMock(return_value=[(Mock(container=DB), Mock())]))
+    core.runner.saved, core.rpc.call_others = async_returning(None), async_returning({})
+    feature = Policy(core, None, UNUSED)
+    monkeypatch.setattr(feature._commands, "_find", async_returning([(Mock(container=DB), Mock())]))
     copying = asyncio.create_task(feature._copy.check.run(immediately=False))
     await asyncio.sleep(0)
     yield feature
@@ -32,7 +33,7 @@ async def policy(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterat
 @pytest.mark.gate
 async def test_a_response_means_that_the_copy_is_written(policy: Policy, tmp_path: Path) -> None:
     def restored() -> str | None:
-        stored = PolicyStore([], Mock())
+        stored = PolicyStore([], returning(None))
         OutsideCopy(stored, str(tmp_path / "state"))
         return stored.get(DB).command
 

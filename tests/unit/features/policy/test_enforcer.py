@@ -6,13 +6,15 @@ from collections.abc import Sequence
 from contextlib import AbstractContextManager
 from ipaddress import IPv4Interface, IPv4Network
 from itertools import count
+from types import SimpleNamespace
 from typing import Any
-from unittest.mock import AsyncMock, MagicMock, Mock
+from unittest.mock import MagicMock, Mock
 
 import pytest
 from core.containers.containers_rig import BOX, Rig
 from core.fakes import FakeVeths
 
+from testlib.stand_ins import UNUSED, async_returning
 from tulle.core.containers.inventory import ContainerInfo, Runtime
 from tulle.core.requests import AttachRequest
 from tulle.errors import UserError
@@ -72,13 +74,16 @@ class PolicyRig(Rig):
         self.rules = PolicyEnforcer(
             Mock(), self.containers, Mock, stored, hears_docker=lambda: self.hears_docker
         )
-        self.rules.senders, self.rules.sender_maps = Mock(short=str), Mock(changed_names=lambda _: set())
+        self.rules.senders, self.rules.sender_maps = (
+            SimpleNamespace(short=str),
+            Mock(changed_names=lambda _: set()),
+        )
         self.veths.events.changed.subscribe(Subscriber.FEATURES, self.rules.changed)
         networks: Any = self.containers.networks
         networks.get.return_value = SHOP
         networks.with_id.side_effect = lambda ident: SHOP if ident else SHARED
         networks.zone.side_effect = lambda network: ".shop" if network.isolated else ""
-        networks.addresses.allocate = AsyncMock(return_value=IPv4Interface("172.20.0.2/24"))
+        networks.addresses.allocate = async_returning(IPv4Interface("172.20.0.2/24"))
         networks.addresses.held_for.return_value = []
 
     def around_attach(self, request: AttachRequest) -> AbstractContextManager[object]:
@@ -152,7 +157,7 @@ async def test_a_cancelled_attach_takes_back_only_its_own_rules(
 
 
 async def test_a_host_without_ebpf_attaches_no_container_with_rules(rig: PolicyRig) -> None:
-    rig.rules._path = lambda: Mock(in_kernel=False, reason="no eBPF")
+    rig.rules._path = lambda: SimpleNamespace(in_kernel=False, reason="no eBPF")
     with pytest.raises(UserError, match="cannot enforce rules: no eBPF"):
         await rig.attach(allow="web")
     assert list(rig.veths.endpoints) == []
@@ -195,7 +200,7 @@ def test_a_container_whose_rules_would_not_apply_does_not_start(
     labels: Labels, has_ebpf: bool, refusal: str
 ) -> None:
     containers, path = Mock(inventory=[]), Mock(in_kernel=has_ebpf)
-    rules = PolicyEnforcer(Mock(), containers, lambda: path, PolicyStore((), Mock()))
+    rules = PolicyEnforcer(Mock(), containers, lambda: path, PolicyStore((), UNUSED))
     container = ContainerInfo(id="db", runtime=Runtime.PODMAN, labels=labels)
     assert refusal in rules.refuses_start(container) if refusal else not rules.refuses_start(container)
 
@@ -208,15 +213,18 @@ def test_any_new_docker_endpoint_waits_until_docker_has_listed_its_containers(ri
 
 
 def test_a_hold_counts_from_the_start_of_each_endpoint(monkeypatch: pytest.MonkeyPatch) -> None:
-    clock, path = Mock(), Mock(spec=KernelPath, container_maps=Mock(guard=Mock(awaiting={7})))
+    clock, path = (
+        Mock(),
+        Mock(spec=KernelPath, container_maps=SimpleNamespace(guard=SimpleNamespace(awaiting={7}))),
+    )
     monkeypatch.setattr(enforcer, "time", clock)
     clock.monotonic.return_value = 0
     endpoint, containers = Mock(veth="te1", index=7), MagicMock()
     containers.inventory.id_of.return_value = ""
     containers.endpoints.with_index.return_value = endpoint
-    rules = PolicyEnforcer(Mock(), containers, lambda: path, PolicyStore((), Mock()))
+    rules = PolicyEnforcer(Mock(), containers, lambda: path, PolicyStore((), UNUSED))
     clock.monotonic.return_value = 100
-    rules.changed(Mock(before=None, after=endpoint))
+    rules.changed(SimpleNamespace(before=None, after=endpoint))
     assert rules.held(60) == []
     clock.monotonic.return_value = 160
     assert rules.held(60) == [endpoint]

@@ -1,10 +1,12 @@
 """Which Podman containers are refused if tulle cannot read their Compose files."""
 
+from types import SimpleNamespace
 from unittest.mock import Mock
 
 import pytest
 from msgspec.structs import replace
 
+from testlib.stand_ins import UNUSED
 from tulle.core.containers.inventory import ContainerInfo, Runtime
 from tulle.features.policy.status import PolicyStatus
 from tulle.networks.network import Network
@@ -26,8 +28,8 @@ NEW = ContainerInfo(
 def status(network: Network = NETWORK) -> PolicyStatus:
     core = Mock()
     core.runner.node.networks.find = {network.name: network}.get
-    enforcer = Mock(problems={}, ruled=list, held=lambda _: [])
-    return PolicyStatus(core, enforcer, Mock())
+    enforcer = SimpleNamespace(problems={}, ruled=list, held=lambda _: [])
+    return PolicyStatus(core, enforcer, UNUSED)
 
 
 def test_a_new_container_is_refused_on_its_projects_network() -> None:

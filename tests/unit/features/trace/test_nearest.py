@@ -2,10 +2,11 @@
 
 from collections.abc import Sequence
 from types import SimpleNamespace
-from unittest.mock import AsyncMock, Mock
+from unittest.mock import AsyncMock
 
 import pytest
 
+from testlib.stand_ins import async_returning
 from tulle.errors import UserError
 from tulle.features.trace import search, tracer
 from tulle.report.schema import DnsEntry, DnsReport
@@ -35,12 +36,12 @@ async def traced_from_h1(start: Location, drained: Sequence[str] = ()) -> Locati
     dns = DnsReport(domain="tulle.internal.", address="", ttl=1, entries=entries, drained_hosts=[*drained])
     report = SimpleNamespace(dns=dns, kubernetes=False, router=SimpleNamespace(name=H1))
     answer = DnsAnswer(addresses=[replica.address for replica in REPLICAS if replica.peer == start.peer])
-    rpc = Mock(try_call=AsyncMock(return_value=(answer, None)), recorded_containers=list)
+    rpc = SimpleNamespace(try_call=async_returning((answer, None)), recorded_containers=list)
     follow = AsyncMock(return_value=Trace(reached=True, steps=[]))
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(search.Search, "find", staticmethod(find))
         patch.setattr(tracer.Tracer, "_diagnose_path", follow)
-        traces = tracer.Tracer(rpc, AsyncMock(return_value=report), list, list)
+        traces = tracer.Tracer(rpc, async_returning(report), list, list)
         await traces.trace(start.name, "nearest.cache", None, False)
     return follow.call_args.args[1].end.location
 

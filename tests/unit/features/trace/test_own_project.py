@@ -3,10 +3,11 @@
 from collections.abc import Sequence
 from dataclasses import dataclass
 from types import SimpleNamespace
-from unittest.mock import AsyncMock, MagicMock, Mock
+from unittest.mock import AsyncMock, MagicMock
 
 import pytest
 
+from testlib.stand_ins import async_returning
 from tulle.features.trace import tracer
 from tulle.mesh.peername import PeerName, format_name
 from tulle.resources.containers.record import ContainerRecord, EndpointRecord, State
@@ -73,12 +74,14 @@ async def traced_from_h1(*databases: Service) -> str:
     peers = [SimpleNamespace(name=format_name(PeerName(number))) for number in (1, 2)]
     router = SimpleNamespace(name=peers[0].name, peers=peers)
     report = SimpleNamespace(dns=None, ipam=None, hosts=[], kubernetes=False, router=router)
-    rpc = Mock(call=find, try_call=try_call, recorded_containers=recorded_containers, hosts=MagicMock())
+    rpc = SimpleNamespace(
+        call=find, try_call=try_call, recorded_containers=recorded_containers, hosts=MagicMock()
+    )
     follow = AsyncMock(return_value=Trace(reached=True, steps=[]))
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr("tulle.features.trace.search._host", lambda *_: None)
         patch.setattr(tracer.Tracer, "_diagnose_path", follow)
-        traces = tracer.Tracer(rpc, AsyncMock(return_value=report), list, list)
+        traces = tracer.Tracer(rpc, async_returning(report), list, list)
         trace = await traces.trace("web", "db", 5432, False)
     return follow.call_args.args[1].end.location.host if follow.called else trace.steps[0].advice
 

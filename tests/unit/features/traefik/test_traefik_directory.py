@@ -5,7 +5,6 @@ from ipaddress import IPv4Address, IPv4Interface
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
-from unittest.mock import Mock
 
 import pytest
 import yaml
@@ -13,6 +12,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from msgspec import structs
 
+from testlib.stand_ins import raising
 from tulle.core.containers.inventory import ContainerInfo, RunState, Runtime
 from tulle.features.traefik.file_backends import NETWORK, desired_backend, why_unserved
 from tulle.features.traefik.files import Files, encode
@@ -124,7 +124,7 @@ def test_labels_of_the_image_are_reported_beside_own_ones() -> None:
 def test_a_server_leaves_and_returns_on_a_full_disk(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     files, directory = Files(str(tmp_path)), tmp_path / "traefik"
     files.write({directory: b"[first, second]\n"}, {})
-    monkeypatch.setattr("tempfile.mkstemp", Mock(side_effect=OSError(errno.ENOSPC, "No space")))
+    monkeypatch.setattr("tempfile.mkstemp", raising(OSError(errno.ENOSPC, "No space")))
     for servers in (b"[first]\n", b"[first, second]\n"):
         files.write({directory: servers}, {})
         assert (directory / "tulle.yml").read_bytes().rstrip(b" ") == servers

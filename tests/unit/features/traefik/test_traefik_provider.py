@@ -4,12 +4,11 @@ import asyncio
 from ipaddress import IPv4Address
 from types import SimpleNamespace
 from typing import Any
-from unittest.mock import Mock
 
 import pytest
 
 from features.feature_rig import FeatureRig
-from testlib.stand_ins import async_raising
+from testlib.stand_ins import UNUSED, async_raising
 from tulle.errors import UserError
 from tulle.features.traefik import provider
 from tulle.instant import Instant
@@ -69,7 +68,7 @@ async def test_a_new_daemon_waits_for_the_first_labels_of_a_host(
 ) -> None:
     """Traefik keeps its configuration after an error, but drops the sites that a response lacks."""
     rig.core.rpc.call = async_raising(UserError("Docker has not described its containers yet", 503))
-    traefik = provider.Traefik(rig.node, rig.core.rpc, Mock(), Mock())
+    traefik = provider.Traefik(rig.node, rig.core.rpc, UNUSED, UNUSED)
     with pytest.raises(UserError, match="not known yet"):
         await traefik.configuration()
     monkeypatch.setattr(provider, "STARTUP_WAIT", 0)

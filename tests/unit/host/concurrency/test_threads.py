@@ -6,11 +6,13 @@ import os
 import socket
 import time
 from collections.abc import Callable
-from unittest.mock import AsyncMock, Mock
+from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 
 from testlib.problem_codes import provoked
+from testlib.stand_ins import async_returning, raising
 from tulle.errors import shortage
 from tulle.host.concurrency import failures, threads
 from tulle.host.concurrency.threads import Workers, run_in_new_thread
@@ -58,7 +60,7 @@ def test_a_lack_of_threads_is_reported_while_it_lasts(monkeypatch: pytest.Monkey
         assert await problems() == []
 
     gone = Container("web", "", "/proc/0/ns/net")
-    redirects = Mock(endpoints=lambda: [Mock(container=gone)], restore=AsyncMock())
+    redirects = SimpleNamespace(endpoints=lambda: [Mock(container=gone)], restore=async_returning(None))
     probes = ContainerProbes(redirects, [], str)
     monkeypatch.setattr(failures, "_failures", {})
     asyncio.run(look())
@@ -129,7 +131,7 @@ def test_a_descriptor_is_closed_even_without_threads(
     monkeypatch: pytest.MonkeyPatch, has_threads: bool
 ) -> None:
     if not has_threads:
-        monkeypatch.setattr(threads, "start_new_thread", Mock(side_effect=RuntimeError))
+        monkeypatch.setattr(threads, "start_new_thread", raising(RuntimeError))
     ours, theirs = socket.socketpair()
     with theirs:
         theirs.settimeout(60)

@@ -7,7 +7,7 @@ from contextlib import asynccontextmanager
 from ipaddress import IPv4Address
 from pathlib import Path
 from random import Random
-from unittest.mock import AsyncMock, Mock
+from unittest.mock import Mock
 
 import dns.message
 import dns.rcode
@@ -26,6 +26,7 @@ from host.dns.fake_dns import (
     world,
 )
 from testlib.problem_codes import provoked_alone
+from testlib.stand_ins import UNUSED
 from tulle.host.dns import fair_queue, tcp, upstream
 from tulle.host.dns.fair_queue import MAX_PENDING, FairQueue
 from tulle.host.dns.server import DnsServer
@@ -89,7 +90,7 @@ async def test_a_refused_container_has_the_name_from_its_engine(monkeypatch: pyt
         resolver(), ("127.0.0.1", 0), Path("/nonexistent"), redirects=redirects, name_of=name_of
     )
     for _ in range(2):
-        server.upstream.queue.add("10.32.0.5", query("example.org."), Mock(), AsyncMock())
+        server.upstream.queue.add("10.32.0.5", query("example.org."), UNUSED, UNUSED)
     problem = provoked_alone(Code.DNS_QUERIES_REFUSED, server.problems())
     assert problem.startswith("the container web sends more DNS queries")
     await server.stop()

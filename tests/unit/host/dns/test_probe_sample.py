@@ -1,9 +1,11 @@
 """The DNS probes of an idle host do not grow with its unprivileged containers."""
 
 from collections.abc import Collection
+from types import SimpleNamespace
 from typing import Any
-from unittest.mock import AsyncMock, Mock, patch
+from unittest.mock import AsyncMock, patch
 
+from testlib.stand_ins import async_returning
 from tulle.core.containers.inventory import ContainerInfo, Interface, Inventory, Runtime
 from tulle.host.dns.container_probes import SAMPLE, ContainerProbes
 from tulle.host.dns.redirect_setup import State
@@ -18,9 +20,10 @@ class FullHost:
         for name in NAMES:
             self.describe(name, interfaces=(Interface(veth=name),), has_default_capabilities=True)
         endpoints = [
-            Mock(veth=name, engine=DOCKER_NETWORK, container=Container("", name, name)) for name in NAMES
+            SimpleNamespace(veth=name, engine=DOCKER_NETWORK, container=Container("", name, name))
+            for name in NAMES
         ]
-        redirects = Mock(endpoints=lambda: endpoints, restore=AsyncMock(return_value=State.ACTIVE))
+        redirects = SimpleNamespace(endpoints=lambda: endpoints, restore=async_returning(State.ACTIVE))
         self._probes = ContainerProbes(redirects, [], str, None, self.inventory.is_unprivileged)
 
     def describe(self, name: str, **fields: Any) -> None:

@@ -3,11 +3,11 @@
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from itertools import pairwise
-from unittest.mock import AsyncMock
 
 import pytest
 
 from testlib.problem_codes import provoked_alone
+from testlib.stand_ins import async_raising
 from tulle.errors import UserError
 from tulle.host.netlink import values
 from tulle.host.reconcile import reconciler as module
@@ -161,7 +161,7 @@ async def test_what_was_released_since_the_comparison_is_not_restored() -> None:
 @pytest.mark.parametrize("method", ["differences", "restore"])
 async def test_a_bug_in_one_part_does_not_stop_the_later_parts(method: str) -> None:
     broken, later = Thing(wrong="was changed"), Thing(lasts=True)
-    setattr(broken, method, AsyncMock(side_effect=ValueError("an unexpected rule")))
+    setattr(broken, method, async_raising(ValueError("an unexpected rule")))
     reconciler = Reconciler([broken, later])
     await reconciler.check()
     assert later.restored

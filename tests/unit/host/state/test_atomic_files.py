@@ -5,10 +5,10 @@ import os
 import struct
 import tempfile
 from pathlib import Path
-from unittest.mock import Mock
 
 import pytest
 
+from testlib.stand_ins import raising
 from tulle.host.state.atomic_files import replace_file, write_private
 
 
@@ -18,7 +18,7 @@ def test_a_full_disk_fails_only_a_write_that_changes_the_file(
     """The daemon writes the password file at each start."""
     file = tmp_path / "password"
     write_private(file, b"current\n")
-    monkeypatch.setattr(tempfile, "mkstemp", Mock(side_effect=OSError(errno.ENOSPC, "disk full")))
+    monkeypatch.setattr(tempfile, "mkstemp", raising(OSError(errno.ENOSPC, "disk full")))
     write_private(file, b"current\n")
     with pytest.raises(OSError, match="disk full"):
         write_private(file, b"another\n")

@@ -3,6 +3,7 @@ from unittest.mock import AsyncMock, Mock
 import msgspec
 import pytest
 
+from testlib.stand_ins import async_returning
 from tulle.names.hostname import is_hostname
 from tulle.networks.endpoints import Container, Endpoint
 from tulle.networks.network import SHARED
@@ -164,7 +165,7 @@ async def test_what_would_have_no_effect_is_refused(passed: dict[str, object], n
 
 async def test_the_runtime_gets_the_dns_settings_that_were_asked_for() -> None:
     endpoint = Endpoint(Container("a", "", ""), SHARED, (), "", "eth0", "veth", 1)
-    connecting = Mock(connect=AsyncMock(return_value=endpoint), search_domains=lambda: ["tulle.internal"])
+    connecting = Mock(connect=async_returning(endpoint), search_domains=lambda: ["tulle.internal"])
     passed = {"dns": {"Servers": ["192.0.2.1"], "Searches": None}, "cgroupPath": "/a", "portMappings": []}
     text = msgspec.json.encode({"portmap": False, "dns": {"options": ["ndots:2"]}, "runtimeConfig": passed})
     _, printed = await Cni(connecting, "tulle").call(ADD, text)

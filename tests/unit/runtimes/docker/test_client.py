@@ -4,10 +4,10 @@ import asyncio
 import socket
 from functools import partial
 from pathlib import Path
-from unittest.mock import AsyncMock
 
 import pytest
 
+from testlib.stand_ins import async_raising
 from tulle.errors import Kind, UserError
 from tulle.runtimes.docker.client import DockerClient, EngineIsPodman, EngineUnreachable
 
@@ -59,7 +59,7 @@ async def test_podman_is_not_docker_and_is_asked_once(tmp_path: Path) -> None:
 async def test_a_list_of_volumes_that_hangs_is_reported() -> None:
     """Checks do not report an unreachable engine, but the engine may respond to all other requests."""
     engine = DockerClient("unused")
-    engine.get = AsyncMock(side_effect=EngineUnreachable(engine.socket, "no answer in time", Kind.SILENT))
+    engine.get = async_raising(EngineUnreachable(engine.socket, "no answer in time", Kind.SILENT))
     with pytest.raises(UserError, match="docker plugin ls") as raised:
         await engine.local_volumes("label")
     assert not isinstance(raised.value, EngineUnreachable)

@@ -4,6 +4,7 @@ import asyncio
 import json
 from collections.abc import Callable, Sequence
 from pathlib import Path
+from types import SimpleNamespace
 from unittest.mock import Mock
 
 import pytest
@@ -199,7 +200,7 @@ async def test_a_restart_logs_no_warning_and_leaves_no_problem(
 async def test_a_boot_logs_one_line_without_a_remedy(caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level("INFO", "tulle")
     errors = [EngineStopped(), EngineUnreachable("docker.sock", "no answer in time", Kind.SILENT)]
-    watch = EngineWatcher(Mock(events=Mock(side_effect=errors)))
+    watch = EngineWatcher(SimpleNamespace(events=Mock(side_effect=errors)))
     for error in errors:
         await watch._try_to_follow()
         assert watch.problem == str(error)

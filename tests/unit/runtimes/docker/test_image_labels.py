@@ -4,6 +4,7 @@ from unittest.mock import AsyncMock
 
 import pytest
 
+from testlib.stand_ins import UNUSED
 from tulle.core.containers.inventory import Inventory
 from tulle.networks.endpoints import Endpoints
 from tulle.runtimes.docker.client import Config, EngineRefused, Image, Inspected, State
@@ -15,7 +16,7 @@ async def test_each_image_is_read_once() -> None:
     images = {"/images/plain/json": Image(), "/images/labelled/json": Image(config)}
     engine, inventory = AsyncMock(), Inventory(Endpoints())
     engine.get.side_effect = lambda path, _kind: images[path]
-    writer = DockerInventory(engine, inventory, AsyncMock())
+    writer = DockerInventory(engine, inventory, UNUSED)
     for name, image in zip("abcd", ["plain", "labelled"] * 2, strict=True):
         engine.find.return_value = Inspected(name, f"/{name}", State(), config, image=image)
         await writer._check(name)
@@ -29,6 +30,4 @@ async def test_an_unreadable_image_is_read_again(status: int, is_repeated: bool)
     engine.get.side_effect = EngineRefused("no", status)
     config = Config(labels={"tulle.publish": "80"})
     engine.find.return_value = Inspected("web", "/web", State(pid=1), config)
-    assert (
-        bool(await DockerInventory(engine, Inventory(Endpoints()), AsyncMock())._check("web")) is is_repeated
-    )
+    assert bool(await DockerInventory(engine, Inventory(Endpoints()), UNUSED)._check("web")) is is_repeated

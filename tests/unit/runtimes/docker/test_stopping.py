@@ -4,6 +4,7 @@ import asyncio
 import json
 from ipaddress import IPv4Interface
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 from unittest.mock import Mock
 
@@ -28,7 +29,7 @@ class Scene(DockerClient):
     def __init__(self, monkeypatch: pytest.MonkeyPatch, **config: object) -> None:
         super().__init__()
         self.config, self.pid, self.listens, self.now = config, 7, True, 0.0
-        monkeypatch.setattr(writing, "time", Mock(monotonic=lambda: self.now))
+        monkeypatch.setattr(writing, "time", SimpleNamespace(monotonic=lambda: self.now))
         monkeypatch.setattr(writing, "Rechecks", lambda what: Mock())
         self.endpoints = Endpoints()
         self.endpoints.put(ENDPOINT)

@@ -1,6 +1,7 @@
 """Podman creates a network while another host creates one with that name."""
 
 import json
+from types import SimpleNamespace
 from unittest.mock import AsyncMock, Mock
 
 import pytest
@@ -15,8 +16,8 @@ class Host:
     def __init__(self) -> None:
         self.networks: dict[str, Network] = {}
         self.lock, self.create_everywhere = Mock(CreationLock), AsyncMock()
-        networks = Mock(creation_lock=self.lock, channel=Mock(find=self.networks.get))
-        self._netavark = Netavark(Mock(networks=networks), "tulle", self.create_everywhere)
+        networks = SimpleNamespace(creation_lock=self.lock, channel=SimpleNamespace(find=self.networks.get))
+        self._netavark = Netavark(SimpleNamespace(networks=networks), "tulle", self.create_everywhere)
 
     def receive_network(self, _: object) -> None:
         self.networks["shop"] = Network(name="shop", subnet="172.22.0.0/16")

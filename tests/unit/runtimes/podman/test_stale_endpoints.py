@@ -7,6 +7,7 @@ from unittest.mock import AsyncMock
 import pytest
 
 from runtimes.podman.fake_host import ADDRESS, ID, NAMESPACE, FakeHost
+from testlib.stand_ins import async_returning
 from tulle.core.requests import ConnectRequest
 from tulle.errors import UserError
 from tulle.host.containers import netns_lookup
@@ -95,7 +96,7 @@ async def test_a_second_setup_replaces_the_endpoint(tmp_path: Path, monkeypatch:
     host = FakeHost(tmp_path)
     host.store(LISTED)
     assert await stays(host)
-    monkeypatch.setattr(host.connecting, "_connect", AsyncMock())
+    monkeypatch.setattr(host.connecting, "_connect", async_returning(None))
     await host.connecting.connect(
         ConnectRequest(container=parse_container(NAMESPACE), engine=PODMAN, attachment=ID)
     )
@@ -113,6 +114,6 @@ async def test_a_stuck_check_does_not_block_a_start(tmp_path: Path, monkeypatch:
     host = FakeHost(tmp_path)
     monkeypatch.setattr("tulle.runtimes.connecting.CLEANUP_TIMEOUT", 0)
     monkeypatch.setattr(host.connecting.stale_endpoints, "catch_up", asyncio.Event().wait)
-    monkeypatch.setattr(host.connecting, "_connect", AsyncMock(return_value=host.endpoint))
+    monkeypatch.setattr(host.connecting, "_connect", async_returning(host.endpoint))
     request = ConnectRequest(container=parse_container(NAMESPACE), engine=PODMAN, attachment=ID)
     assert await asyncio.wait_for(host.connecting.connect(request), 20) == host.endpoint

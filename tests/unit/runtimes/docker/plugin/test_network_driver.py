@@ -3,11 +3,11 @@
 from contextlib import nullcontext
 from ipaddress import IPv4Address, IPv4Network
 from itertools import permutations
-from unittest.mock import AsyncMock
 
 import msgspec
 import pytest
 
+from testlib.stand_ins import async_returning
 from tulle.errors import UserError
 from tulle.host.firewall.default_gateway import Routed
 from tulle.networks.network import SHARED
@@ -119,7 +119,7 @@ async def add_overlapping_networks(docker: Docker) -> IPv4Network:
 async def test_no_container_starts_on_an_internal_network_that_the_firewall_still_routes(
     docker: Docker, refused: Refused
 ) -> None:
-    docker.driver.network_sync.of = AsyncMock(return_value=SHARED)
+    docker.driver.network_sync.of = async_returning(SHARED)
     await add_overlapping_networks(docker)
     docker.no_firewall = True
     with refused("firewall"):
@@ -135,7 +135,7 @@ async def test_an_overlapping_internal_network_ends_egress_only_while_it_has_con
 ) -> None:
     subnet = await add_overlapping_networks(docker)
     assert docker.routed == Routed.of([subnet], [])
-    docker.driver.network_sync.of = AsyncMock(return_value=SHARED)
+    docker.driver.network_sync.of = async_returning(SHARED)
     await docker.endpoint("n1", ONE, "10.41.0.1/24")
     assert docker.routed == Routed.of([subnet], [subnet]), "before the container starts"
     await docker.call("NetworkDriver.DeleteEndpoint", NetworkID="n1", EndpointID=ONE)

@@ -6,6 +6,7 @@ from unittest.mock import AsyncMock
 import msgspec
 import pytest
 
+from testlib.stand_ins import async_returning
 from tulle.core.dns.schema import DnsService
 from tulle.errors import UserError
 from tulle.runtimes.docker.plugin.leftovers import Leftovers
@@ -20,7 +21,7 @@ BOX = "/var/run/docker/netns/0123456789ab"
 
 @pytest.fixture
 def upkeep(docker: Docker) -> Leftovers:
-    return Leftovers(docker.driver, AsyncMock(return_value=False))
+    return Leftovers(docker.driver, async_returning(False))
 
 
 async def test_addresses_and_endpoints_in_use_stay(docker: Docker, upkeep: Leftovers) -> None:
@@ -124,7 +125,7 @@ async def test_a_container_that_starts_across_a_restart_keeps_its_address(
     await docker.call("NetworkDriver.CreateNetwork", NetworkID="n1", Options={}, IPv4Data=data)
     await docker.endpoint("n1", ONE, "10.40.0.2/24")
     docker.begin()
-    await Leftovers(docker.driver, AsyncMock(return_value=False)).take_over()
+    await Leftovers(docker.driver, async_returning(False)).take_over()
     if freed_before_join:
         docker.ipam.free_idle(docker.ipam.idle)
     await docker.call("NetworkDriver.Join", NetworkID="n1", EndpointID=ONE, SandboxKey=BOX)

@@ -6,12 +6,13 @@ import json
 from collections.abc import Callable
 from dataclasses import replace
 from ipaddress import IPv4Address, IPv4Interface
+from types import SimpleNamespace
 from typing import Any, NamedTuple
-from unittest.mock import AsyncMock, Mock
 
 import pytest
 from core.containers.records_rig import DOMAIN, RecordsRig
 
+from testlib.stand_ins import async_returning
 from tulle.core.containers.inventory import Inventory
 from tulle.host.concurrency import checks
 from tulle.networks.endpoints import DOCKER_NETWORK, Endpoint
@@ -81,7 +82,7 @@ class FakeNames:
 
     def __init__(self) -> None:
         self.rig = RecordsRig()
-        self.rig.runner.saved = AsyncMock()
+        self.rig.runner.saved = async_returning(None)
         self.networks: dict[str, object] = {}
         """The Docker networks with tulle's driver. Without any, the containers only use its IPAM driver."""
         self.released = False
@@ -119,8 +120,8 @@ class Watched(NamedTuple):
 
 def watch(engine: Any, daemon: Any) -> Watched:
     rig = daemon.rig
-    writer = DockerInventory(engine, rig.inventory, AsyncMock(return_value=True))
-    networks = Mock(find=daemon.networks.get)
+    writer = DockerInventory(engine, rig.inventory, async_returning(True))
+    networks = SimpleNamespace(find=daemon.networks.get)
     return Watched(
         rig.inventory, writer, EndpointNames(engine, rig.containers, networks, daemon, writer.refresh)
     )

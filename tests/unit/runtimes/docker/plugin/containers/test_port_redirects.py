@@ -3,11 +3,13 @@
 import asyncio
 from collections.abc import Callable
 from ipaddress import IPv4Address
-from unittest.mock import AsyncMock, Mock
+from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 from msgspec import structs
 
+from testlib.stand_ins import UNUSED, async_returning, returning
 from tulle.core.containers.inventory import ContainerInfo, Runtime
 from tulle.host.concurrency.waiting import wait_until
 from tulle.host.containers import netns_lookup, port_redirect
@@ -24,7 +26,7 @@ async def test_a_record_of_0_11_does_not_close_all_ports(monkeypatch: pytest.Mon
     monkeypatch.setattr(port_redirect, "reconcile", reconcile)
     endpoints = [Mock(veth="te1", engine=DOCKER_NETWORK, network=SHARED)]
     containers.inventory.endpoints_of.return_value = containers.endpoints.beside.return_value = endpoints
-    redirects = PortRedirects(containers, IPv4Address("169.254.53.53"), AsyncMock())
+    redirects = PortRedirects(containers, IPv4Address("169.254.53.53"), UNUSED)
 
     for container in (stored, inspected):
         containers.inventory.network_owner.return_value = containers.inventory.of.return_value = container
@@ -37,7 +39,7 @@ async def test_a_record_of_0_11_does_not_close_all_ports(monkeypatch: pytest.Mon
 
 async def test_a_start_does_not_wait_for_the_conntrack_walk(monkeypatch: pytest.MonkeyPatch) -> None:
     published, own = IPv4Address("172.18.0.2"), IPv4Address("10.32.0.2")
-    endpoint = Mock(veth="te1", engine=DOCKER_NETWORK, network=SHARED, addresses=[Mock(ip=own)])
+    endpoint = Mock(veth="te1", engine=DOCKER_NETWORK, network=SHARED, addresses=[SimpleNamespace(ip=own)])
     containers, forget, has_started = Mock(), Mock(), asyncio.Event()
     containers.endpoints.at.return_value, containers.endpoints.beside.return_value = endpoint, [endpoint]
     containers.inventory.of.return_value = None
@@ -47,11 +49,11 @@ async def test_a_start_does_not_wait_for_the_conntrack_walk(monkeypatch: pytest.
         work()
 
     for step in ("set_up", "reconcile"):
-        monkeypatch.setattr(port_redirect, step, Mock(return_value={"te1": published}))
+        monkeypatch.setattr(port_redirect, step, returning({"te1": published}))
     monkeypatch.setattr(port_redirect, "forget_udp_to", forget)
     monkeypatch.setattr(netns_lookup, "run_inside", run_inside)
     monkeypatch.setattr(f"{PortRedirects.__module__}.START_TIMEOUT", None)
-    redirects = PortRedirects(containers, IPv4Address("169.254.53.53"), AsyncMock())
+    redirects = PortRedirects(containers, IPv4Address("169.254.53.53"), async_returning(None))
     redirects.join("te1", port_ranges([("udp", 53)]))
     await asyncio.wait_for(redirects.wait_for(endpoint), 30)
     has_started.set()
@@ -62,10 +64,12 @@ async def test_a_start_does_not_wait_for_the_conntrack_walk(monkeypatch: pytest.
 
 async def test_tcp_ports_need_no_conntrack_walk(monkeypatch: pytest.MonkeyPatch) -> None:
     containers, rechecks = Mock(), Mock()
-    containers.endpoints.beside.return_value = [Mock(veth="te1", engine=DOCKER_NETWORK, network=SHARED)]
+    containers.endpoints.beside.return_value = [
+        SimpleNamespace(veth="te1", engine=DOCKER_NETWORK, network=SHARED)
+    ]
     containers.inventory.of.return_value = None
-    monkeypatch.setattr(port_redirect, "set_up", Mock(return_value={"te1": IPv4Address("172.18.0.2")}))
-    redirects = PortRedirects(containers, IPv4Address("169.254.53.53"), AsyncMock())
+    monkeypatch.setattr(port_redirect, "set_up", returning({"te1": IPv4Address("172.18.0.2")}))
+    redirects = PortRedirects(containers, IPv4Address("169.254.53.53"), async_returning(None))
     monkeypatch.setattr(redirects, "_rechecks", rechecks)
     redirects.join("te1", port_ranges([("tcp", 80)]))
     assert await redirects._check("file", "namespace")

@@ -17,6 +17,7 @@ from runtimes.docker.plugin.networks.sync_lab import (
     tell_from_elsewhere,
     use_elsewhere,
 )
+from testlib.stand_ins import UNUSED, async_returning, returning
 from tulle.errors import StorageError
 from tulle.networks.docker_subnets import DOCKER, GWBRIDGE
 from tulle.networks.host_advertisements import has_route, uses_network
@@ -33,7 +34,7 @@ async def create(engine: FakeEngine, name: str, subnet: str, by_api: bool = True
     ident = engine.make(name, subnet, **settings)
     if by_api:
         engine.there[ident]["IPAM"]["Options"] = None
-    await engine.ours.follow_creation(ident, Mock())
+    await engine.ours.follow_creation(ident, returning(None))
     return not engine.known.all()[-1].own_ipam
 
 
@@ -92,7 +93,7 @@ async def test_running_containers_move_to_an_equal_network(
         "HostConfig": {"NetworkMode": ident if obstacle == "ID" else "shop"},
         "NetworkSettings": {"Networks": {"shop": place}},
     }
-    monkeypatch.setattr(engine, "containers", AsyncMock(return_value=[msgspec.convert(web, Summary)]))
+    monkeypatch.setattr(engine, "containers", async_returning([msgspec.convert(web, Summary)]))
     await engine.synchronize()
     assert [call.args for call in engine.disconnect.await_args_list] == (
         [] if obstacle else [("web", "shop")]
@@ -135,7 +136,7 @@ async def test_no_container_gets_one_subnet_twice(
         winners += [here.create(min(twins, key=lambda twin: twin.id))] if subnet else []
     tell_from_elsewhere(engine, *map(uses_network, winners))
     web = {"Id": "web", "State": "running", "NetworkSettings": {"Networks": {name: {} for name in joined}}}
-    monkeypatch.setattr(engine, "containers", AsyncMock(return_value=[msgspec.convert(web, Summary)]))
+    monkeypatch.setattr(engine, "containers", async_returning([msgspec.convert(web, Summary)]))
     await engine.synchronize()
     assert [call.args[1] for call in engine.disconnect.await_args_list] == moved
 
@@ -149,7 +150,7 @@ async def test_a_merge_is_repeated_after_a_full_disk(monkeypatch: pytest.MonkeyP
     use_elsewhere(engine, winner := here.create(preferred(own)))
     here.in_use, engine.known.joined = {own.id}, {ident}
     web = {"Id": "web", "State": "running", "NetworkSettings": {"Networks": {"shop": {}}}}
-    monkeypatch.setattr(engine, "containers", AsyncMock(return_value=[msgspec.convert(web, Summary)]))
+    monkeypatch.setattr(engine, "containers", async_returning([msgspec.convert(web, Summary)]))
     engine.disconnect.side_effect, engine.busy = [StorageError("the disk is full"), None], 1
     for _ in range(2):
         await engine.synchronize()
@@ -160,7 +161,7 @@ async def test_a_merge_is_repeated_after_a_full_disk(monkeypatch: pytest.MonkeyP
 async def test_containers_are_reconnected_even_if_docker_keeps_the_network() -> None:
     """Docker sends no network event then."""
     engine = AsyncMock(**{"get.return_value": {"NetworkSettings": {}}})
-    repair = ContainerRepair(engine, "tulle", Mock(), Mock(saved=AsyncMock()), ())
+    repair = ContainerRepair(engine, "tulle", UNUSED, Mock(saved=async_returning(None)), ())
     plugin = Mock(repair=repair, _changes=1, _changes_seen=1)
     plugin._listen = plugin._reconciler = plugin._driver = AsyncMock()
     await Plugin._reconcile(plugin)

@@ -1,7 +1,7 @@
 """A network without a record is refused and reported, until the engine or the cluster tells what it is."""
 
+from types import SimpleNamespace
 from typing import Any
-from unittest.mock import Mock
 
 import msgspec
 import pytest
@@ -16,6 +16,7 @@ from runtimes.docker.plugin.networks.sync_lab import (
     subnets,
 )
 from testlib.problem_codes import provoked, provoked_alone
+from testlib.stand_ins import UNUSED
 from tulle.errors import UserError
 from tulle.networks.network import SHARED, Network
 from tulle.problems import Code
@@ -143,7 +144,7 @@ async def test_a_network_that_version_0_12_took_for_shared_is_repaired(
     (record,) = engine.known.all()
     assert (await engine.ours.of(record)).closed
     assert (list(subnets(engine)), engine.problems()) == (["shop"], [])
-    running = [Mock(engine_network=record.ident, network=SHARED)]
+    running = [SimpleNamespace(engine_network=record.ident, network=SHARED)]
     problems = stray_containers(engine.reconciler.listed, engine.known, running)
     assert "may lack its isolation" in provoked_alone(Code.NETWORK_SPLIT, problems)
 
@@ -162,7 +163,7 @@ async def test_an_interrupted_copy_does_not_become_shared(engine: FakeEngine) ->
 
 async def test_an_isolated_network_does_not_become_shared_without_ipam() -> None:
     with pytest.raises(UserError, match="need address allocation"):
-        await SharedOnly(Mock()).of(NetworkRecord("shop", SHOP.subnet, isolated=SHOP.id))
+        await SharedOnly(UNUSED).of(NetworkRecord("shop", SHOP.subnet, isolated=SHOP.id))
 
 
 async def test_a_running_container_has_egress_again_with_the_record(docker: Docker) -> None:
