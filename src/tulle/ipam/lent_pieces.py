@@ -77,8 +77,9 @@ class LentPieces:
     def _block_of(self, piece: Range) -> Range | None:
         """Free addresses of a piece that this host owns completely, and whose shares it does not use."""
         owned = self._owned
-        # Too small, or not all ours.
-        if piece.size <= 2 or subtract([piece], owned.ring.owned_ranges(owned.me)):
+        if piece.size <= 2 or piece.start in owned.reserved:  # too small, or its share may be reserved
+            return None
+        if subtract([piece], owned.ring.owned_ranges(owned.me)):  # not all ours
             return None
         # The holder of a share also holds an address in the piece, with the piece as its subnet.
         holders = {owned.allocations.holder(address) or "" for address in owned.space.used_in(piece)}

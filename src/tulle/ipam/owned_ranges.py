@@ -3,9 +3,12 @@
 Owning and using are separate. Addresses stay in use when their range is lost (a takeover while this peer was
 away, a repaired conflict). They become conflicts: never allocated twice here, shown in the status, and
 requested from the new owner.
+
+A *reserved* address waits for its previous container (``core.networks.reservations``). It is allocated and
+given away last. If the reservation is *firm*, only a request for exactly that address gets it.
 """
 
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import replace
 from ipaddress import IPv4Address, IPv4Interface, IPv4Network
 from itertools import chain
@@ -52,9 +55,11 @@ class OwnedRanges:
         self.allocations = allocations  # the addresses of each holder
         self.conflicts: set[int] = set()  # addresses in use here that another peer owns
         self.released = ReleasedAddresses(released, journal)  # recently, oldest first; they are reused last
-        # Two indexes of both, for finding free addresses:
+        self.reserved: dict[int, bool] = {}  # whether each reservation is firm, oldest first; not stored
+        # Three indexes of both, for finding free addresses:
         self.space = Space()  # which addresses this peer owns, and which of them are used
-        self._untouched = Space()  # the same, but the ``released`` addresses count as used
+        self._unreserved = Space()  # the same, but the ``reserved`` addresses count as used
+        self._untouched = Space()  # and the ``released`` addresses too
         # Ephemeral hosts:
         self.is_ephemeral = is_ephemeral
         self.borrowed_pieces: set[Range] = set()
@@ -62,6 +67,7 @@ class OwnedRanges:
         for address in allocations:
             if address in self.allocation_range:
                 self.space.use(address)
+                self._unreserved.use(address)
         for address in sorted({*allocations, *self.released}):
             self._untouched.use(address)
 
@@ -76,14 +82,40 @@ class OwnedRanges:
         that network."""
         ranges = self._without_isolated(within)
         untouched = (run.start for part in ranges for run in self._untouched.free_runs(part))
-        released = (
+        released = (address for address in self.released if address not in self.reserved)
+        last = self._free_among(chain(released, self._yielding(within)), ranges)
+        return next(chain(untouched, last), None)
+
+    def _yielding(self, within: Range) -> Iterator[int]:
+        """The reserved addresses that a request for this range may get if nothing else is free."""
+        return (address for address, is_firm in self.reserved.items() if not is_firm or within.size == 1)
+
+    def _free_among(self, addresses: Iterable[int], ranges: Collection[Range]) -> Iterator[int]:
+        return (
             address
-            for address in self.released
+            for address in addresses
             if any(part.start <= address < part.end for part in ranges)
             and self.space.owns(address)
             and not self.space.is_used(address)
         )
-        return next(chain(untouched, released), None)
+
+    def reserve(self, address: int, is_firm: bool) -> None:
+        self.reserved[address] = is_firm
+        self._update_indexes(address)
+
+    def unreserve(self, address: int) -> None:
+        self.reserved.pop(address, None)
+        self._update_indexes(address)
+
+    def _update_indexes(self, address: int) -> None:
+        """An address was allocated, released or reserved, or no longer is."""
+        is_held = self.allocations.holder(address) is not None
+        is_taken = is_held or address in self.reserved
+        self._untouched.set_used(address, is_taken or address in self.released)
+        if address in self.allocation_range:
+            self.space.set_used(address, is_held)
+            self.free_counts_changed |= is_taken != self._unreserved.is_used(address)
+            self._unreserved.set_used(address, is_taken)
 
     def has_free(self, subnet: IPv4Network) -> bool:
         """Whether an address of the subnet can be allocated without another peer."""
@@ -111,6 +143,7 @@ class OwnedRanges:
             self._journal.save(RING, RING_KEY, ring_record(ring, self.me))
         owned = ring.owned_ranges(self.me)
         gained, lost = self.space.set_owned(owned)
+        self._unreserved.set_owned(owned)
         self._untouched.set_owned(owned)
         self.free_counts_changed |= bool(gained or lost)
         if not had_ring:  # addresses in use before the first ring were not checked against any owner
@@ -154,7 +187,8 @@ class OwnedRanges:
         clipped = wanted.clip(self.allocation_range)
         if clipped.size <= 0 or len(self.ring.entries) >= MAX_OWN_SPLIT or self.is_ephemeral:
             return None
-        given = self.space.donation(clipped)
+        reserved = self._free_among(self._yielding(clipped), [clipped])
+        given = self._unreserved.donation(clipped) or next((Range(each, each + 1) for each in reserved), None)
         if given is not None:
             self.adopt(self.ring.grant(given, to))
             self.report_free()
@@ -213,14 +247,15 @@ class OwnedRanges:
         """Correct the free counts in our entries."""
         self.free_counts_changed = False
         if not self.is_ephemeral:
-            self.adopt(self.ring.report_free(self.me, self.space.free_in))
+            self.adopt(self.ring.report_free(self.me, self._unreserved.free_in))
 
     def free_count_error(self) -> float:
         """The largest relative error of our free counts: 0 if all are right, 1 if either number is zero."""
         if not self.free_counts_changed:
             return 0.0
         pairs = [
-            (arc.entry.free, sum(map(self.space.free_in, arc.ranges))) for arc in self.ring.arcs(self.me)
+            (arc.entry.free, sum(map(self._unreserved.free_in, arc.ranges)))
+            for arc in self.ring.arcs(self.me)
         ]
         return max((abs(reported - free) / max(reported, free, 1) for reported, free in pairs), default=0.0)
 
@@ -230,12 +265,9 @@ class OwnedRanges:
         self.allocations.add(ident, interface)
         self._journal.save(HELD, str(interface.ip), held_record(ident, interface))
         self.released.discard(address)
-        self._untouched.use(address)
-        if address in self.allocation_range:
-            self.space.use(address)
-            self.free_counts_changed = True
-            if self.has_ring and not self.space.owns(address):
-                self.conflicts.add(address)
+        self._update_indexes(address)
+        if address in self.allocation_range and self.has_ring and not self.space.owns(address):
+            self.conflicts.add(address)
 
     def release(self, ident: str, address: IPv4Address | None) -> list[IPv4Interface]:
         """Release one or all addresses of a container; they become free if we own them."""
@@ -243,10 +275,8 @@ class OwnedRanges:
         for interface in dropped:
             self._journal.save(HELD, str(interface.ip), None)
             forgotten = self.released.add(int(interface))  # an old entry that had to make room
-            if forgotten is not None and self.allocations.holder(forgotten) is None:
-                self._untouched.release(forgotten)
-            if int(interface) in self.allocation_range:
-                self.space.release(int(interface))
-                self.conflicts.discard(int(interface))
-                self.free_counts_changed = True
+            if forgotten is not None:
+                self._update_indexes(forgotten)
+            self._update_indexes(int(interface))
+            self.conflicts.discard(int(interface))
         return dropped

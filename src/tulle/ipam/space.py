@@ -47,6 +47,9 @@ class Space:
         if self.is_used(address):
             del self._used[bisect_left(self._used, address)]
 
+    def set_used(self, address: int, is_used: bool) -> None:
+        (self.use if is_used else self.release)(address)
+
     def first_free(self, within: Range) -> int | None:
         """The lowest free address of the range."""
         return next((run.start for run in self.free_runs(within)), None)

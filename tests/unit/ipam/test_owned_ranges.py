@@ -105,3 +105,28 @@ def test_a_subnet_is_found_that_is_all_ours_and_free() -> None:
     assert ours.free_subnet(wanted) == IPv4Network("10.0.0.4/30")
     ours.assign("b", at(5))
     assert ours.free_subnet(wanted) is None
+
+
+@pytest.mark.parametrize("is_firm", [False, True])
+def test_a_reserved_address_is_allocated_and_donated_last(is_firm: bool) -> None:
+    ours, whole, reserved = land(A), Range(START, START + 16), Range(START + 15, START + 16)
+    ours.reserve(reserved.start, is_firm)
+    for _ in range(15):
+        if (given := ours.donate(Range(START + 8, START + 16), B)) is None or given == reserved:
+            break
+    assert ours.ring.owned_ranges(B) == [Range(START + 8, START + (15 if is_firm else 16))]
+
+    ours = land(A)
+    ours.reserve(START, is_firm)
+    for offset in range(1, 16):
+        assert ours.first_free(whole) == START + offset
+        ours.assign("a", at(offset))
+    assert ours.first_free(whole) == (None if is_firm else START)
+    assert ours.donate(Range(START, START + 1), B) is not None, "a user has chosen that address"
+
+
+def test_an_address_is_free_again_without_its_reservation() -> None:
+    ours = land(A)
+    ours.reserve(START, is_firm=True)
+    ours.unreserve(START)
+    assert ours.first_free(Range(START, START + 16)) == START

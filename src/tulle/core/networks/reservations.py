@@ -1,0 +1,93 @@
+"""Keeps the addresses that services have had on this host from going to other services.
+
+A client may resolve a name only once, as nginx does, and outlive the service because it runs on another host.
+So each address of a *replica*, a container that is meant to return, stays reserved until its network is
+removed. If a network has no other address, the oldest reservation is reused: first the *superseded* ones,
+whose replica has had another address since.
+
+Other hosts learn nothing of reservations. Instead, IPAM does not give them the reserved addresses' stand-ins
+(``networks.address_choice``). This table is in memory; Docker's driver stores the replicas, and refills it.
+"""
+
+from collections import Counter
+from collections.abc import Callable
+from ipaddress import IPv4Address
+from typing import NamedTuple
+
+from tulle.ipam.allocator import Allocator
+from tulle.networks.address_choice import Shares, Window
+from tulle.networks.network import Network
+
+
+class _Use(NamedTuple):
+    """The last use of an address. ``replica`` is empty for a one-off container, which reserves nothing."""
+
+    replica: str
+    stand_in: int | None
+
+
+class Reservations:
+    """``allocator`` returns None if address allocation is off. Addresses are integers."""
+
+    def __init__(self, allocator: Callable[[], Allocator | None]) -> None:
+        self._allocator = allocator
+        self._uses: dict[str, dict[int, _Use]] = {}
+        """By network ID and address, oldest first."""
+        self._stand_ins = Counter[int]()  # networks can have the same stand-ins
+
+    def record(self, network: Network, address: int, replica: str) -> None:
+        """A container has an address, which replaces any earlier reservation of it."""
+        self.forget(network.id, address)
+        allocator, stand_in = self._allocator(), None
+        if replica and allocator is not None:
+            stand_in = _stand_in(allocator, network, IPv4Address(address))
+            if stand_in is not None:
+                self._stand_ins[stand_in] += 1
+                allocator.owned.reserve(stand_in, is_firm=network.isolated)
+        self._uses.setdefault(network.id, {})[address] = _Use(replica, stand_in)
+
+    def forget(self, network_id: str, address: int) -> None:
+        uses = self._uses.get(network_id, {})
+        use = uses.pop(address, None)
+        if not uses:
+            self._uses.pop(network_id, None)
+        if use is not None and use.stand_in is not None:
+            self._stand_ins[use.stand_in] -= 1
+            if not self._stand_ins[use.stand_in] and (allocator := self._allocator()) is not None:
+                del self._stand_ins[use.stand_in]
+                allocator.owned.unreserve(use.stand_in)
+
+    def network_ids(self) -> set[str]:
+        return set(self._uses)
+
+    def was_used(self, network: Network, address: int) -> bool:
+        return address in self._uses.get(network.id, ())
+
+    def is_reserved(self, network: Network, address: int) -> bool:
+        use = self._uses.get(network.id, {}).get(address)
+        return use is not None and bool(use.replica)
+
+    def unreserved(self, network: Network) -> list[int]:
+        """The addresses that one-off containers had last, oldest first."""
+        return [address for address, use in self._uses.get(network.id, {}).items() if not use.replica]
+
+    def latest(self, network_id: str) -> set[int]:
+        """The last address of each replica."""
+        uses = self._uses.get(network_id, {})
+        return set({use.replica: address for address, use in uses.items() if use.replica}.values())
+
+    def oldest_first(self, network: Network, superseded: bool) -> list[int]:
+        """The ``superseded`` reservations, or else the ``latest`` ones."""
+        latest, uses = self.latest(network.id), self._uses.get(network.id, {})
+        return [address for address, use in uses.items() if use.replica and (address in latest) != superseded]
+
+
+def _stand_in(allocator: Allocator, network: Network, address: IPv4Address) -> int | None:
+    """The address of the cluster's range without which no other host allocates this address, if any."""
+    whole = allocator.config.allocation_range
+    if not network.isolated:
+        return int(address) if address in whole else None
+    if (window := Window.of(network, whole)).contains(address):
+        return int(window.in_ring(address))
+    piece = Shares.of(network, whole).piece(address)
+    return int(piece.network_address) if piece is not None else None  # a share needs its whole piece
