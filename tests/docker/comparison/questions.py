@@ -154,7 +154,6 @@ def declared_addresses(site: Site) -> Iterator[Question]:
         options += ["--opt", "mtu=1200"]
     network = site.network("declared", *options)
     link_local = ["--link-local-ip", "169.254.8.7"] if site.is_docker else []
-    # For an address in the lowest quarter, tulle would replace the first host's network meanwhile.
     site.there.start(peer, "--network", network, "--ip", f"{prefix}.77", *link_local)
     settings = ["--ip", f"{prefix}.10", "--add-host", "printer:192.0.2.9", "--hostname", "box"]
     settings += ["--publish", f"808{site.number}:80"]

@@ -28,7 +28,6 @@ class Difference(NamedTuple):
 
     bridge: str
     tulle: str
-    spares_first_host: bool
 
 
 def documented(*engine_names: str) -> dict[str, Difference]:
@@ -43,7 +42,7 @@ def documented(*engine_names: str) -> dict[str, Difference]:
         title, _, engine = case.removesuffix(")").partition(" (")
         if engine in ("", *engine_names):
             bridge, tulle = (cell.partition(". ")[0].strip("`") for cell in cells)
-            found[title] = Difference(bridge, tulle, "only on the host that created" in cells[1])
+            found[title] = Difference(bridge, tulle)
     return found
 
 
@@ -88,14 +87,13 @@ def compare(
     on_bridge = answers(site("bridge", 1, "bridge", first, first), accepted_on_bridge)
     assert differences.keys() <= on_bridge.keys(), "each row of the table is a question"
     assert all(row.bridge != row.tulle for row in differences.values())
-    on_second = on_bridge | {title: row.tulle for title, row in differences.items()}
-    on_first = on_second | {title: row.bridge for title, row in differences.items() if row.spares_first_host}
+    expected = on_bridge | {title: row.tulle for title, row in differences.items()}
 
-    def check(site: Site, expected: dict[str, str]) -> None:
+    def check(site: Site) -> None:
         assert answers(site, lambda title, answer: answer == expected[title]) == expected
 
-    check(site("first host", 2, "tulle", first, second), on_first)
-    check(site("second host", 3, "tulle", second, first), on_second)
+    check(site("first host", 2, "tulle", first, second))
+    check(site("second host", 3, "tulle", second, first))
 
 
 def test_docker_containers_behave_as_on_a_bridge(lab: Lab) -> None:

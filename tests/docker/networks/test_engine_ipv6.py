@@ -94,13 +94,16 @@ def test_docker_shows_the_addresses_on_networks_with_ipv6(engine_and_far: tuple[
 
 
 def test_an_isolated_network_can_have_ipv6_in_the_engine(engine_and_far: tuple[Engine, Container]) -> None:
-    """Where Docker allocates its addresses, it adds one of its own choice."""
+    """The address that Docker shows is the container's own, and ``--ip6`` adds one from the subnet."""
     engine, far = engine_and_far
     subnets = ("--subnet", "10.99.7.0/24", "--subnet", "fd00:7::/64")
     engine.docker("network", "create", "--ipv6", "-d", "tulle", *subnets, "shop")
-    engine.run("db", options=["--network", "shop"])
+    engine.run("db", options=["--network", "shop", "--ip6", "fd00:7::41"])
     engine.run("app", options=["--network", "shop"])
+    ipv4, shown = place(engine, "app", "shop")
+    assert shown == str(with_prefix(ipv4))
     ipv4, shown = place(engine, "db", "shop")
+    assert shown == "fd00:7::41"
     wait_until(lambda: addresses(engine, "db") == {with_prefix(ipv4), IPv6Address(shown)})
     for target in (with_prefix(ipv4), shown):
         wait_until(lambda at=target: engine.inside("app", "ping", "-c1", "-w5", str(at)), what=str(target))  # type: ignore[misc]

@@ -14,6 +14,9 @@ from lab.engines import IMAGE, Engine, joined_engines
 
 pytestmark = pytest.mark.mode(Mode.KERNEL_PATH)  # traffic must flow while a daemon is down
 
+KEEP_ID = "-o", "com.docker.network.tulle.keep-id=true"
+"""Such a network keeps Docker's allocator."""
+
 
 @pytest.fixture(scope="module")
 def joined() -> Generator[list[Engine]]:
@@ -168,7 +171,7 @@ def test_options_and_addresses_behave_as_in_docker(joined: list[Engine]) -> None
 def test_docker_chooses_no_address_of_another_host(joined: list[Engine]) -> None:
     """In the engine where a network was created, Docker would choose the lowest address again and again."""
     one, two, _ = joined
-    one.docker("network", "create", "-d", "tulle", "low")
+    one.docker("network", "create", "-d", "tulle", *KEEP_ID, "low")
     wait_until(lambda: "low" in networks(two))
     subnet = IPv4Network(networks(one)["low"])
     taken = [start(two, f"chosen{number}", "--ip", subnet[number], network="low") for number in (2, 3)]
@@ -180,7 +183,7 @@ def test_docker_chooses_no_address_of_another_host(joined: list[Engine]) -> None
 def test_docker_has_chosen_addresses_before_another_host_did(joined: list[Engine]) -> None:
     """Docker's next address is taken then: the message helps, and restarts work until tulle can take over."""
     one, two, _ = joined
-    one.docker("network", "create", "-d", "tulle", "--subnet", "10.98.3.0/24", "low")
+    one.docker("network", "create", "-d", "tulle", "--subnet", "10.98.3.0/24", *KEEP_ID, "low")
     wait_until(lambda: "low" in networks(two))
     start(one, "first", network="low")
     taken = start(two, "chosen", "--ip", "10.98.3.3", network="low")

@@ -72,9 +72,9 @@ def test_only_the_same_service_inherits_an_address(program: str, joined: list[En
 
 
 def test_an_address_from_docker_brings_no_rights_of_its_former_holder(joined: list[Engine]) -> None:
-    """Docker allocates on the host that created the network, and gives the lowest address to anyone."""
+    """A network that keeps its ID also keeps Docker's allocator, which gives the lowest address to anyone."""
     first, second, third = joined
-    first.docker("network", "create", "-d", "tulle", "vault")
+    first.docker("network", "create", "-d", "tulle", "-o", "com.docker.network.tulle.keep-id=true", "vault")
 
     def serve(engine: Engine, name: str, *labels: str) -> str:
         engine.wait_network("vault")

@@ -146,6 +146,7 @@ class HostConfig(msgspec.Struct, frozen=True, rename="pascal"):
     sysctls: dict[str, str] | None = None
     dns: list[str] | None = None
     port_bindings: dict[str, list[PortBinding] | None] | None = None
+    auto_remove: bool = False
     privileged: bool = False
     cap_add: list[str] | None = None
 

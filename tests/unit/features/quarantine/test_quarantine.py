@@ -10,6 +10,7 @@ import msgspec
 import pytest
 
 from testlib.problem_codes import provoked_alone
+from tulle.core.networks.reservations import Reservations
 from tulle.errors import UserError
 from tulle.features.quarantine import confirmation, feature
 from tulle.features.quarantine.feature import Quarantine
@@ -153,6 +154,7 @@ class JobHost(Creator):
             [Record(KIND, key, value) for key, value in self.disk.items()],
             lambda save: self.disk.update({save.key: save.value}),
             lambda: [self.endpoint.network],
+            Reservations(lambda: None),
         )
 
 

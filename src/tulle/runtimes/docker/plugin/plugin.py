@@ -103,8 +103,11 @@ class Plugin:
         self._networks = NetworkRecords(store, records, containers.addresses.default_subnet)
         self._rechecks = Rechecks("Docker's network driver")
         self._containers, isolated = containers, containers.networks
-        former = FormerAddresses(containers.inventory, containers.endpoints, records, keep, isolated.all)
-        self.former_addresses = former
+        reservations = isolated.addresses.reservations
+        self.former_addresses = former = FormerAddresses(
+            containers.inventory, containers.endpoints, records, keep, isolated.all, reservations
+        )
+        isolated.listeners.append(former.networks_changed)
         containers.veths.events.changed.subscribe(Subscriber.DOCKER_FORMER_ADDRESSES, former.endpoint_changed)
         self._requester = Requester(engine, containers.inventory, containers.endpoints, is_connected)
         on_idle = partial(self._rechecks.request, self._read_containers)
@@ -184,6 +187,8 @@ class Plugin:
         """Close the socket, and remove our default network if no container uses it."""
         await self._rechecks.stop()
         await self.repair.stop()
+        if self._isolated is not None:
+            await self._isolated.stop()
         has_networks = bool(self.problem) or await self._remove_unused_networks()
         await self._server.close()
         await self._driver.finisher.ports.reveal_addresses(self._has_live_restore)

@@ -136,10 +136,12 @@ class Veths(FakeVeths):
         """The fake's interfaces are always complete."""
 
     async def moved(self, veth: str, container: Container) -> None:
-        self.endpoints.put(replace(self.endpoints.at(veth), container=container))
+        if (endpoint := self.endpoints.at(veth)) is not None:
+            self.endpoints.put(replace(endpoint, container=container))
 
     async def prepare_start(self, veth: str) -> None:
-        self.prepared.append(self.endpoints.at(veth).container)
+        if (endpoint := self.endpoints.at(veth)) is not None:
+            self.prepared.append(endpoint.container)
 
     async def remove(self, endpoint: Endpoint) -> None:
         self.removed.append(endpoint.veth)

@@ -2,8 +2,8 @@
 
 Other hosts may still associate the address with its last holder: they learn of changes late, and not at all
 during a partition or while their daemon is down. So only a *successor* gets it: a container that is meant to
-have that holder's names, rights and published ports anyway. For all other containers, released addresses
-come last (``ipam.released``), and ``features.quarantine`` covers those that get one nevertheless.
+have that holder's names, rights and published ports anyway. Against all other containers, the address is
+reserved (``core.networks.reservations``), and ``features.quarantine`` covers those that get it nevertheless.
 
 A successor is the same container, a replica of the same Compose service, or else a container with the same
 name, if the holder had no other names. It must publish at least the holder's ports. A quarantined container
@@ -24,6 +24,7 @@ from itertools import count
 import msgspec
 
 from tulle.core.containers.inventory import ContainerInfo, Inventory
+from tulle.core.networks.reservations import Reservations
 from tulle.events import Save
 from tulle.host.state.store import Record
 from tulle.networks.endpoints import Change, Endpoint, Endpoints
@@ -43,7 +44,8 @@ class Holder(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
     ``service``: see ``_service``; "" outside of Compose.
     ``has_other_names``: it has aliases or a host name. ``published``: the entries of its ``tulle.publish``.
-    ``sequence``: greater for later holders.
+    ``sequence``: greater for later holders. Two kinds of holder reserve nothing. ``is_one_off``: it is from
+    ``docker compose run``, or has ``--rm``. ``is_expired``: its network was removed, but may exist again.
     """
 
     address: int
@@ -54,6 +56,8 @@ class Holder(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     has_other_names: bool = False
     published: frozenset[str] = frozenset()
     sequence: int = 0
+    is_one_off: bool = False
+    is_expired: bool = False
 
     @property
     def key(self) -> str:
@@ -94,8 +98,10 @@ class FormerAddresses:
         records: Iterable[Record],
         keep: Callable[[Save], None],
         networks: Callable[[], Iterable[Network]],
+        reservations: Reservations,
     ) -> None:
         self._endpoints, self._keep, self._networks = endpoints, keep, networks
+        self._reservations = reservations
         stored = [msgspec.json.decode(value, type=Holder) for kind, _, value in records if kind == KIND]
         self._holders = {holder.key: holder for holder in sorted(stored, key=lambda holder: holder.sequence)}
         """By ``Holder.key``, the most recently described holder last."""
@@ -106,6 +112,26 @@ class FormerAddresses:
         """For addresses unused since ``begin_confirmation``: whether all hosts have dropped their names.
         It is not stored, because a holder can run again under a version that would not reset it."""
         inventory.listeners.append(self._container_changed)
+        existing = {network.id: network for network in (SHARED, *networks())}
+        for holder in self._holders.values():
+            if holder.network_id in existing and not holder.is_expired:
+                self._reserve(holder, existing[holder.network_id])
+        self._expire({holder.network_id for holder in stored} - existing.keys())
+
+    def networks_changed(self) -> None:
+        """End the reservations on removed networks. Their holders stay, for the quarantine."""
+        if removed := self._reservations.network_ids() - self._network_ids():
+            self._expire(removed)
+
+    def _expire(self, network_ids: set[str]) -> None:
+        for key, holder in self._holders.items():
+            if holder.network_id in network_ids and not holder.is_expired:
+                self._reservations.forget(holder.network_id, holder.address)
+                self._holders[key] = expired = msgspec.structs.replace(holder, is_expired=True)
+                self._keep(Save(KIND, key, msgspec.json.encode(expired)))
+
+    def _reserve(self, holder: Holder, network: Network) -> None:
+        self._reservations.record(network, holder.address, "" if holder.is_one_off else holder.name)
 
     def holders(self, network: Network, subnet: IPv4Network) -> list[Holder]:
         """The last holders of the addresses in a subnet of a network, the latest first."""
@@ -161,13 +187,16 @@ class FormerAddresses:
 
     def holders_of(self, container: ContainerInfo) -> Iterator[Holder]:
         """A container as the holder of each of its addresses."""
+        return (holder for holder, _ in self._with_networks(container))
+
+    def _with_networks(self, container: ContainerInfo) -> Iterator[tuple[Holder, Network]]:
         labels = container.labels
         is_service = labels.project and labels.service
         for interface in container.interfaces:
             endpoint = self._endpoints.at(interface.veth)
             if endpoint is None or endpoint.lacks_network:
                 continue
-            yield Holder(
+            holder = Holder(
                 address=int(endpoint.addresses[0].ip),
                 network_id=endpoint.network.id,
                 container_id=container.id,
@@ -175,10 +204,13 @@ class FormerAddresses:
                 service=_service(labels.project, labels.service, container.name) if is_service else "",
                 has_other_names=bool({*interface.aliases, container.hostname} - {container.name, ""}),
                 published=_published({**labels.undecided, **labels.own}),
+                is_one_off=labels.one_off or container.is_auto_removed,
             )
+            yield holder, endpoint.network
 
     def _container_changed(self, _before: ContainerInfo | None, container: ContainerInfo | None) -> None:
-        for holder in self.holders_of(container) if container is not None else ():
+        for holder, network in self._with_networks(container) if container is not None else ():
+            self._reserve(holder, network)
             self._put(holder)
 
     def _put(self, holder: Holder) -> None:
@@ -192,7 +224,8 @@ class FormerAddresses:
             self._evict()
 
     def _evict(self) -> None:
-        """Evict the holders on removed networks first, then the oldest, and never a running container."""
+        """Evict the holders on removed networks first, then the oldest, and each replica's last address last.
+        Never evict a running container."""
         in_use = {
             _key(endpoint.network.id, address.ip)
             for endpoint in self._endpoints
@@ -200,7 +233,13 @@ class FormerAddresses:
         }
         networks = self._network_ids()
         stopped = [holder for key, holder in self._holders.items() if key not in in_use]
-        stopped.sort(key=lambda holder: holder.network_id in networks)
+        latest = {network_id: self._reservations.latest(network_id) for network_id in networks}
+        stopped.sort(
+            key=lambda holder: (
+                holder.network_id in networks,
+                holder.address in latest.get(holder.network_id, ()),
+            )
+        )
         for holder in stopped[: MAX_REMEMBERED // 16 + 1]:
             self._remove(holder.key)
         # Running containers become the latest holders, so a later eviction during their restart spares them.
@@ -217,7 +256,8 @@ class FormerAddresses:
 
     def _remove(self, key: str) -> None:
         self._names_dropped.pop(key, None)
-        if self._holders.pop(key, None) is not None:
+        if (holder := self._holders.pop(key, None)) is not None:
+            self._reservations.forget(holder.network_id, holder.address)
             self._keep(Save(KIND, key, None))
 
 

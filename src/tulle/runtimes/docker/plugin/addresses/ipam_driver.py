@@ -3,7 +3,7 @@
 Docker does not say for which container an address is, so each address has a holder id of its own (its ident).
 Only the allocator stores them, so nothing is lost when the daemon stops. An address is one of these:
 
-- *dynamic*: tulle has picked it. It is free as soon as Docker releases it.
+- *dynamic*: tulle has picked it. When Docker releases it, it is only reserved (``former_addresses``).
 - *chosen*: it is static (``--ip``), or from Docker's own IPAM driver.
 - *idle*: chosen, and released by Docker. It stays allocated until its container is removed, or another
   container on this host asks for it.
@@ -79,6 +79,8 @@ class Ipam:
         self.creating: Network | None = None
         """The isolated network that we are creating in the engine, which requests its pool."""
         self.idle: set[IPv4Address] = set()
+        self._abandoned: set[IPv4Address] = set()
+        """Dynamic addresses that no container had when Docker or the daemon started, as after a crash."""
         self._on_idle, self._former, self._requester = on_idle, former, requester
         self.ipv6 = Ipv6Addresses()
         """Docker's IPv6 requests do not say to which IPv4 pool or address they belong, so this is told which
@@ -141,12 +143,16 @@ class Ipam:
         elif former := await self._allocate_former(network, pool, container_name):
             return former
         elif network.isolated:
-            address = (await _in_time(self._networks.addresses.allocate(network, _new_ident()))).ip
+            allocation = self._networks.addresses.allocate(network, _new_ident(), self._is_creator(network))
+            address = (await _in_time(allocation)).ip
         else:
             address = (await _in_time(self._addresses.allocate(_new_ident(), pool.part))).ip
         if self._former is not None:
             self._former.allocated(network, address, to_successor=False)
         return address
+
+    def _is_creator(self, network: Network) -> bool:
+        return network.engine == self._networks.own_name
 
     def _network_of(self, pool: Pool) -> Network:
         """The isolated network of a pool; if that is gone, the only network with the same subnet.
@@ -171,16 +177,22 @@ class Ipam:
         if self._former is None or self._requester is None:
             return None
         holders = self._former.holders(network, pool.part)
-        released = [last for last in holders if not self._addresses.holder(IPv4Address(last.address))]
+        released = [last for last in holders if self._is_released(IPv4Address(last.address))]
         guess = await self._requester.starting_with_engine(released, container_name)
         predecessor = guess or await self._requester.predecessor(network, released, container_name)
         if predecessor is None:
             return None
         wanted = IPv4Interface((predecessor.address, pool.part.prefixlen))
-        if not await _in_time(self._networks.addresses.allocate_again(network, _new_ident(), wanted)):
+        if wanted.ip in self._abandoned:
+            await self.free(wanted.ip, pool)
+        addresses, is_creator = self._networks.addresses, self._is_creator(network)
+        if not await _in_time(addresses.allocate_again(network, _new_ident(), wanted, is_creator)):
             return None
         self._former.allocated(network, wanted.ip, to_successor=guess is None)
         return wanted.ip
+
+    def _is_released(self, address: IPv4Address) -> bool:
+        return self._addresses.holder(address) is None or address in self._abandoned
 
     async def find_free_address(self, network: Network) -> IPv4Address | None:
         """An address of an isolated network that a user can choose now; None if this host has none."""
@@ -249,6 +261,7 @@ class Ipam:
             if subnets.isdisjoint((pool.subnet, pool.part)):  # it was allocated from another pool
                 return
         self.ipv6.end_start(address)
+        self._abandoned.discard(address)
         if await self._is_in_container(address):
             return
         if ident is None or ident != self.holder(address):  # the holder can change during that ``await``
@@ -271,6 +284,7 @@ class Ipam:
         If the daemon has restarted since the request, it may have freed a chosen address as idle.
         """
         self.idle.discard(address)
+        self._abandoned.discard(address)
         if self.holder(address) is None and self.covers(subnet, network):
             await self.claim(address, subnet, network)
 
@@ -294,6 +308,7 @@ class Ipam:
         self.idle = {
             address for address, ident in held.items() if ident.startswith(CHOSEN) and address not in used
         }
+        self._abandoned = {address for address in held if address not in used} - self.idle
         for address in self.idle:
             self._names.container_gone(held[address])
 

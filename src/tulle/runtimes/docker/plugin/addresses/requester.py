@@ -14,6 +14,7 @@ Without a name from Docker, ``predecessor`` takes these steps:
 1. List the containers that may be starting. If possible, only those whose root file system is mounted, so
    that a start does not cost more in a large project.
 2. Stop unless one of them would succeed a holder: a *candidate*. Without the mounts, it must also be locked.
+   With the mounts, also stop if several containers start that succeed no common holder.
 3. Inspect the *suspects*, which are all that could join the network. Each locked one is a possible requester.
 4. Choose a holder that all of these succeed (``_common_predecessor``).
 """
@@ -21,7 +22,7 @@ Without a name from Docker, ``predecessor`` takes these steps:
 import asyncio
 import logging
 import string
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from contextlib import suppress
 
 from tulle.core.containers.inventory import Inventory
@@ -87,6 +88,8 @@ class Requester:
                 mounted = await self._mounted_and_not_on(network)  # step 1
                 listed = mounted or await self._engine.startable_containers()
                 candidates = _candidates(holders, [summary for summary in listed if not summary.alive])
+                if self._cannot_be_told_apart(network, holders, mounted):
+                    return None
             async with asyncio.timeout(TIMEOUT):
                 if not mounted:  # then most candidates are not starting
                     await inspections.locked(candidates, LOCKED_AFTER, at_most=1)
@@ -149,7 +152,8 @@ class Requester:
 
     def _is_ambiguous(self, network: Network, locked: Collection[Summary]) -> bool:
         """Whether several wait for an address. Running containers and those with an endpoint do not."""
-        starting = sum(not summary.alive for summary in locked)
+        if (starting := sum(not summary.alive for summary in locked)) < 2:
+            return False
         # An endpoint whose container is not known yet belongs to a starting container that has its address.
         connected = sum(not self._inventory.id_of(endpoint) for endpoint in self._endpoints.on(network))
         return starting - connected > 1
@@ -157,7 +161,13 @@ class Requester:
     def _is_still_ambiguous(self, network: Network, holders: Sequence[Holder]) -> bool:
         """Whether the rest of a group cannot be told apart either, so that waiting again is useless."""
         locked = self._ambiguous_groups.get(network.id, {}).values()
-        starting = [summary for summary in locked if not summary.alive]
+        return self._cannot_be_told_apart(network, holders, locked)
+
+    def _cannot_be_told_apart(
+        self, network: Network, holders: Sequence[Holder], containers: Iterable[Summary]
+    ) -> bool:
+        """Whether several of these containers wait for an address here, and succeed no common holder."""
+        starting = [each for each in containers if not each.alive and _may_join(each, network, set())]
         return self._is_ambiguous(network, starting) and _common_predecessor(holders, starting) is None
 
     def _remember_group(self, network: Network, group: dict[asyncio.Task[None], Summary]) -> None:

@@ -1,9 +1,9 @@
 """Gathers the facts from which the pure ``network_plan`` decides which copies an engine gets or loses.
 
-Each copy gets a ``State``. Two states keep it only under a condition:
+Each copy gets a ``State``. These states keep it only under a condition:
 
-- ``MAY_COLLIDE``: the copy works, but uses Docker's IPAM driver, which could repeat another host's address.
-  It is replaced unless it is *pinned*: a container refers to it by its Docker ID, which a new copy lacks.
+- ``MAY_COLLIDE`` and ``MAY_SWAP``: the copy works, but uses Docker's IPAM driver. It is replaced unless it is
+  *pinned*: a container refers to it by its Docker ID, which a new copy lacks.
 - ``JUST_REMOVED``: its cluster network was removed since the previous plan. It stays until the next plan,
   because a user may be replacing that network.
 
@@ -17,10 +17,12 @@ import msgspec
 
 from tulle.core.networks.isolated import IsolatedNetworks
 from tulle.host.concurrency.grace_period import GracePeriod
+from tulle.networks.network import Network
 from tulle.runtimes.docker.client import DockerClient, Summary
 from tulle.runtimes.docker.plugin.networks import network_plan
 from tulle.runtimes.docker.plugin.networks.engine_copies import EngineCopies
 from tulle.runtimes.docker.plugin.networks.engine_networks import ListedNetwork, networks_of
+from tulle.runtimes.docker.plugin.networks.id_keeping import keeps_dockers_ipam
 from tulle.runtimes.docker.plugin.networks.network_merger import NetworkMerger
 from tulle.runtimes.docker.plugin.networks.network_plan import Action, Copy, State
 from tulle.runtimes.docker.plugin.networks.network_records import NetworkRecord, NetworkRecords, Scope
@@ -42,6 +44,8 @@ class CopyPlanner:
         self._copies, self._merger = copies, merger
         self.pinned: set[str] = set()
         """The Docker IDs of the pinned copies, as of the last plan."""
+        self.postponed: set[str] = set()
+        """The Docker IDs of new networks, which ``follow_creation`` is about to replace."""
         self._orphaned_before: set[str] = set()
         """The Docker IDs of the copies whose cluster network was already removed at the previous plan."""
         self._unstarted = GracePeriod(START_TIME)  # how long each container has been in the state "created"
@@ -65,7 +69,7 @@ class CopyPlanner:
         # ``network_mode`` is a container's ``--network``. Unless that is a name, it is an ID or its prefix.
         modes = {summary.host_config.network_mode for summary in containers}
         self.pinned = network_plan.pinned(copies, modes - {network.name for network in listed.values()})
-        copies = [  # only MAY_COLLIDE copies get pinned; as CURRENT, the plan keeps them
+        copies = [  # only REPLACEABLE copies get pinned; as CURRENT, the plan keeps them
             msgspec.structs.replace(copy, state=State.CURRENT) if copy.docker_id in self.pinned else copy
             for copy in copies
         ]
@@ -93,10 +97,17 @@ class CopyPlanner:
         if is_newly_orphaned and channel.find(listed.name) is None:  # no other network has its name yet
             return Copy(record.ident, record.network_id, listed.name, State.JUST_REMOVED)
         state = self._state(record, listed.ip_ranges())
+        if network is not None and state is State.CURRENT and self._can_change_ipam(record, listed, network):
+            state = State.MAY_SWAP
         if network is None or state is not State.CURRENT:
             return Copy(record.ident, record.network_id, listed.name, state)
         state = State.CURRENT if listed.name == self._copies.name_of(network) else State.MISNAMED
         return Copy(record.ident, network.id, network.name, state)
+
+    def _can_change_ipam(self, record: NetworkRecord, listed: ListedNetwork, network: Network) -> bool:
+        if record.own_ipam or record.ident in self.postponed or keeps_dockers_ipam(listed, network):
+            return False
+        return not self._networks.used(network.id)
 
     def _state(self, record: NetworkRecord, ip_ranges: Sequence[IPv4Network]) -> State:
         return network_plan.compare(

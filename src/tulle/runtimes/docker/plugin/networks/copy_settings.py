@@ -70,6 +70,21 @@ def definition(listed: ListedNetwork, record: NetworkRecord, engine: str, in_sha
     return _with_declared(network, listed)
 
 
+def definition_of_copy(listed: ListedNetwork, record: NetworkRecord, engine: str) -> Network:
+    """The inverse of ``creation_request``. A network that this ``engine`` has created gets its ID back."""
+    network = Network(
+        name=listed.name,
+        subnet=record.subnet_text,
+        engine=engine,
+        internal=record.internal,
+        shared=record.reserved,
+        options=listed.options or {},
+        labels=listed.labels or {},
+    )
+    is_chosen = record.gateway is not None and record.gateway != _declared(network).gateway
+    return msgspec.structs.replace(network, gateway=record.gateway) if is_chosen else network
+
+
 def _with_declared(network: Network, listed: ListedNetwork) -> Network:
     """The network with the label ``DECLARED``, if it needs one."""
     ipv4 = listed.ipv4_configs()[0]

@@ -3,7 +3,7 @@
 A container that starts between the removal and the creation fails with "network not found", and Docker has no
 hook before it looks a network up. But it reads the image's configuration to create a container
 (``containerCreate`` in moby 28's daemon/create.go, through image/fs.go), and a file lease (see fcntl(2))
-makes that ``open`` wait. Leases change no file, and end with this process.
+makes that ``open`` wait, and signals it. Leases change no file, and end with this process.
 
 With containerd's image store, it is containerd that opens the manifest and the configuration.
 """
@@ -37,21 +37,45 @@ CONTAINERD_SOCKET = Path("/run/containerd/containerd.sock")
 _BLOBS = "io.containerd.content.v1.content/blobs/sha256"
 
 
-@contextmanager
-def delayed_containers(engine: Info) -> Iterator[None]:
-    """In the block, Docker's creation of containers waits, for ``MAX_DELAY`` at most."""
-    failures.resolved("file leases")
-    with ExitStack() as leases:
+class CreationDelay:
+    """A file can have only one write lease, so concurrent replacements share the leases."""
+
+    def __init__(self) -> None:
+        self._leases, self._users = ExitStack(), 0
+        self._is_awaited = asyncio.Event()  # Docker waits for a leased file
+
+    @contextmanager
+    def hold(self, engine: Info) -> Iterator[None]:
+        """In the block, Docker's creation of containers waits, for ``MAX_DELAY`` at most."""
+        if not self._users:
+            self._lease(engine)
+        self._users += 1
+        limit = asyncio.get_running_loop().call_later(MAX_DELAY, self._leases.close)
+        try:
+            yield
+        finally:
+            limit.cancel()
+            self._users -= 1
+            if not self._users:
+                self._leases.close()
+
+    async def wait_for_container(self, timeout: float) -> None:
+        """Inside ``hold``: return when Docker is about to create a container, or after the timeout."""
+        with suppress(TimeoutError):
+            await asyncio.wait_for(self._is_awaited.wait(), timeout)
+
+    def _lease(self, engine: Info) -> None:
+        failures.resolved("file leases")
+        self._is_awaited.clear()
+        asyncio.get_running_loop().add_signal_handler(signal.SIGURG, self._is_awaited.set)
         for path in _image_files(engine):
             try:
                 descriptor = os.open(path, os.O_RDONLY | os.O_NONBLOCK)
-                leases.callback(os.close, descriptor)
-                fcntl.fcntl(descriptor, fcntl.F_SETSIG, signal.SIGURG)  # ignored, whereas SIGIO is fatal
+                self._leases.callback(os.close, descriptor)
+                fcntl.fcntl(descriptor, fcntl.F_SETSIG, signal.SIGURG)  # by default, SIGIO would be fatal
                 fcntl.fcntl(descriptor, fcntl.F_SETLEASE, fcntl.F_WRLCK)
             except OSError as error:
                 _report(error)
-        leases.callback(asyncio.get_running_loop().call_later(MAX_DELAY, leases.close).cancel)
-        yield
 
 
 def _image_files(engine: Info) -> list[Path]:

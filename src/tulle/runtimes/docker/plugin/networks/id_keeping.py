@@ -1,4 +1,4 @@
-"""Decides whether a new network must keep its Docker ID, even if other hosts cannot confirm Docker's choices.
+"""Decides whether a network must keep its Docker ID, and with it Docker's subnet and IPAM driver.
 
 Only a replacement changes a network's subnet or allocator, and it changes the ID. Compose and users of the
 command line refer to a network by name, and often create that name on several hosts, so their networks are
@@ -7,11 +7,26 @@ Their networks are replaced only if a conflict appears (``network_merger``).
 """
 
 from tulle.networks.definitions import compose_project
+from tulle.networks.network import Network
 from tulle.networks.options import switch
 from tulle.runtimes.docker.plugin.networks.engine_networks import ListedNetwork
 from tulle.runtimes.docker.plugin.networks.network_records import KEEP_ID
 
 _TESTCONTAINERS = "org.testcontainers"
+
+MIN_DIVIDED_SIZE = 64
+"""In a smaller subnet, a host's share is too small to start a project while other hosts are unreachable. Such
+a network always keeps Docker's allocator, so two hosts that create it independently get two networks."""
+
+
+def keeps_dockers_ipam(listed: ListedNetwork, network: Network) -> bool:
+    """Whether the engine that created a network goes on choosing its addresses, unless they collide."""
+    return keeps_id(listed) or not can_divide(network)
+
+
+def can_divide(network: Network) -> bool:
+    """Whether tulle's allocator can serve a network as well as Docker's, which applies every ``ip_range``."""
+    return network.ip_range in (None, network.pool) and network.pool.num_addresses >= MIN_DIVIDED_SIZE
 
 
 def keeps_id(network: ListedNetwork) -> bool:

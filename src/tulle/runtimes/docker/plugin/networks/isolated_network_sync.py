@@ -7,11 +7,10 @@ Changes flow in both directions:
 - **To the engine.** ``synchronize`` compares the engine's list with the cluster's networks, and creates,
   replaces and removes copies.
 
-Copies are replaced mainly in the engine where a user has created the network. Docker's own IPAM driver
-allocates the lower half of the subnet there, knows nothing of other hosts, and can choose the address of a
-remote container again and again. So if other hosts use low addresses, that copy is replaced once it has no
-containers, and then tulle allocates everywhere. A new network that cannot keep Docker's choices is replaced
-immediately.
+Copies are replaced mainly in the engine where a user has created the network. That copy has Docker's own IPAM
+driver, which gives the lowest free address to any container, so services would swap addresses when they
+restart. It is replaced before its first container, or else once none of its containers runs; ``id_keeping``
+has the exceptions. A new network that cannot keep Docker's subnet is replaced immediately.
 
 tulle stores a *record* of each Docker network. Its ``ident`` is the Docker ID, its ``network_id`` links it to
 a cluster network, and ``own_ipam`` says that it has tulle's IPAM driver. Its scope is ISOLATED (a copy),
@@ -22,7 +21,7 @@ lost). Docker removes unused networks with ``prune``, and tulle restores those t
 import asyncio
 import logging
 from collections.abc import Callable, Mapping, Sequence, Set
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack, nullcontext, suppress
 from functools import partial
 
 import msgspec
@@ -34,12 +33,13 @@ from tulle.host.concurrency.waiting import within
 from tulle.networks.network import SHARED, SWARM_ENGINE, Network
 from tulle.networks.subnets import check_apart
 from tulle.problems import Problem
-from tulle.runtimes.docker.client import DockerClient, Info
+from tulle.runtimes.docker.client import DockerClient
 from tulle.runtimes.docker.plugin.addresses.ipam_driver import Ipam
 from tulle.runtimes.docker.plugin.networks.copy_planner import CopyPlanner
-from tulle.runtimes.docker.plugin.networks.creation_delay import delayed_containers
+from tulle.runtimes.docker.plugin.networks.creation_delay import CreationDelay
 from tulle.runtimes.docker.plugin.networks.engine_copies import EngineCopies
 from tulle.runtimes.docker.plugin.networks.engine_networks import ListedNetwork, networks_of
+from tulle.runtimes.docker.plugin.networks.id_keeping import keeps_dockers_ipam
 from tulle.runtimes.docker.plugin.networks.network_lifecycle import NetworkLifecycle
 from tulle.runtimes.docker.plugin.networks.network_links import NetworkLinks
 from tulle.runtimes.docker.plugin.networks.network_merger import Disconnect, NetworkMerger
@@ -68,6 +68,11 @@ TIMEOUT = 10.0
 SYNC_TIMEOUT = 2.0
 """Seconds for which a user's creation waits for ``synchronize``. That may be creating a network of the same
 name, which in turn waits for the user's creation."""
+
+FIRST_CONTAINER_TIMEOUT = 1.0
+"""Seconds for which the change of a new network's IPAM driver waits for its first container. Only the
+creation of a container can be delayed. An ``inspect`` or ``connect`` that follows ``docker network create``
+would find no network during an immediate replacement."""
 
 
 class IsolatedNetworkSync(NetworkSync):
@@ -107,6 +112,8 @@ class IsolatedNetworkSync(NetworkSync):
         """The networks of the engine when it was last synchronized."""
         self._subnet_shortage: list[Problem] = []
         self._synchronizing = asyncio.Lock()
+        self._delay = CreationDelay()
+        self._is_stopping = False
         self._user_creations: set[str] = set()
         """The Docker IDs of the networks in ``follow_creation``."""
 
@@ -137,16 +144,41 @@ class IsolatedNetworkSync(NetworkSync):
         return record
 
     async def follow_creation(self, ident: str, resume_docker: Callable[[], None]) -> None:
-        """Publish the network that a user is creating, and replace it if it cannot keep Docker's choices.
+        """Publish the network that a user is creating, and replace it by a copy with tulle's IPAM driver.
 
         ``resume_docker`` lets the driver respond to ``CreateNetwork``. Docker tells the network's name only
         after that, and its first container follows in a moment. So the slow steps come first:
 
         1. Read the engine's settings, request the cluster-wide creation lock, and wait for ``synchronize``.
-        2. If a replacement is foreseeable, delay the creation of containers. Then resume Docker.
+        2. Delay the creation of containers. Then resume Docker.
         3. Read the network from the engine, and publish it.
-        4. If necessary, remove it and create a copy, without listing the engine's networks or containers.
+        4. Replace it, without listing the engine's networks or containers: immediately if it is unusable,
+           and otherwise see ``FIRST_CONTAINER_TIMEOUT``.
         """
+        with ExitStack() as delay:
+            listed = await self._publish_new(ident, resume_docker, delay)
+            record = self._records.find(ident)
+            network = self.networks.channel.live.get(record.network_id) if record is not None else None
+            if network is None or keeps_dockers_ipam(listed, network):
+                return
+            self._planner.postponed.add(ident)
+            delay.callback(self._planner.postponed.discard, ident)
+            await self._delay.wait_for_container(FIRST_CONTAINER_TIMEOUT)
+            async with self._synchronizing:
+                is_unused = self._records.find(ident) is not None and ident not in self._records.joined
+                if is_unused and not self._is_stopping:
+                    await self._replace_new(listed, network)
+
+    async def stop(self) -> None:
+        """Finish a replacement, which needs the driver. Leave the postponed ones to the next daemon."""
+        self._is_stopping = True
+        async with self._synchronizing:
+            pass
+
+    async def _publish_new(
+        self, ident: str, resume_docker: Callable[[], None], delay: ExitStack
+    ) -> ListedNetwork:
+        """Steps 1 to 3, and the immediate replacement. Containers are delayed until ``delay`` is closed."""
         self._user_creations.add(ident)
         try:
             engine_info = await self.publisher.read_engine_info(ident)
@@ -154,32 +186,27 @@ class IsolatedNetworkSync(NetworkSync):
             timeout = asyncio.get_running_loop().call_later(SYNC_TIMEOUT, resume_docker)
             async with self._synchronizing:
                 timeout.cancel()
-                await self._publish_and_replace(ident, engine_info, resume_docker)
+                delay.enter_context(self._delay.hold(engine_info))
+                resume_docker()
+                listed = await self.publisher.find(ident)
+                network = self.publisher.publish_listed(listed)
+                self.networks.creation_lock.release(ident)
+                if self.is_being_replaced(self._records.get(ident)):
+                    await self._replace_new(listed, network)
+                return listed
         finally:
             resume_docker()
             self.networks.creation_lock.release(ident)
             self._user_creations.discard(ident)
 
-    async def _publish_and_replace(
-        self, ident: str, engine_info: Info, resume_docker: Callable[[], None]
-    ) -> None:
-        with ExitStack() as delay:
-            if is_foreseen := self.publisher.may_need_replacement(ident):
-                delay.enter_context(delayed_containers(engine_info))
-            resume_docker()
-            listed = await self.publisher.find(ident)
-            network = self.publisher.publish_listed(listed)
-            self.networks.creation_lock.release(ident)
-            record = self._records.get(ident)
-            if not self.is_being_replaced(record):
-                return
-            if not is_foreseen:
-                delay.enter_context(delayed_containers(engine_info))
-            await self._records.saved()  # first, because after the removal only the definition is left
-            self._copies.local_names.discard(listed.name)
-            await self._copies.remove(record, listed.name)
-            if all(copy.network_id != network.id for copy in self._records.all()):
-                await self._copies.create(network, listed.attachable)
+    async def _replace_new(self, listed: ListedNetwork, network: Network) -> None:
+        record = self._records.get(listed.id)
+        await self._records.saved()  # first, because after the removal only the definition is left
+        self._copies.local_names.discard(listed.name)
+        await self._copies.remove(record, listed.name)
+        is_missing = all(copy.network_id != network.id for copy in self._records.all())
+        if is_missing and network.id in self.networks.channel.live:
+            await self._copies.create(network, listed.attachable)
 
     async def of(self, record: NetworkRecord) -> Network:
         """The tulle network behind a Docker network."""
@@ -251,8 +278,11 @@ class IsolatedNetworkSync(NetworkSync):
             await self._merger.vacate(records, self._listed, self.status)
             should_retry |= bool(self._merger.vacated)
             # 4. Create, replace and remove copies. A network that has lost its name may then be unused.
-            for action in await self._planner.plan(records, self._listed, listed_before):
-                should_retry |= await self._apply(action, records)
+            actions = await self._planner.plan(records, self._listed, listed_before)
+            is_replacement = {Remove, Create} <= set(map(type, actions))
+            with self._delay.hold(self.publisher.engine_info) if is_replacement else nullcontext():
+                for action in actions:
+                    should_retry |= await self._apply(action, records)
             should_retry |= self.lifecycle.remove_shadowed()
         self._subnet_shortage = await subnet_shortage(self._engine, self.networks.channel.subnets)
         return should_retry

@@ -24,10 +24,16 @@ class State(Enum):
     """Only its name is wrong: the engine has gained or lost a local network with the cluster-wide name."""
     MAY_COLLIDE = auto()
     """It works, but Docker's IPAM driver could choose the address of a container on another host."""
+    MAY_SWAP = auto()
+    """It works, but Docker's IPAM driver could give a service the previous address of another service."""
     OUTDATED = auto()
     """Containers must not start on it."""
     JUST_REMOVED = auto()
     """The network was removed on another host since the previous plan. A user may be replacing it."""
+
+
+REPLACEABLE = State.MAY_COLLIDE, State.MAY_SWAP
+"""The states of working copies that get tulle's IPAM driver when no container is disturbed."""
 
 
 class Copy(msgspec.Struct, frozen=True):
@@ -72,7 +78,7 @@ def plan(
     ``starting``: the Docker IDs of the networks on which a container is about to start.
     """
     kept = _kept(copies, with_containers)
-    spared = {copy for copy in copies if copy.state is State.MAY_COLLIDE and copy.docker_id in starting}
+    spared = {copy for copy in copies if copy.state in REPLACEABLE and copy.docker_id in starting}
     present = {copy.network_id for copy in kept | spared if copy.state is not State.MISNAMED}
     missing = {
         name: network
@@ -92,7 +98,7 @@ def plan(
 
 def depends_on_containers(copies: Sequence[Copy]) -> bool:
     """Whether ``plan`` needs ``with_containers`` or ``starting``. Listing all containers is slow."""
-    if any(copy.state is State.MAY_COLLIDE for copy in copies):
+    if any(copy.state in REPLACEABLE for copy in copies):
         return True
     return _kept(copies, ()) != _kept(copies, {copy.docker_id for copy in copies})
 
@@ -102,7 +108,7 @@ def pinned(copies: Sequence[Copy], id_prefixes: Collection[str]) -> set[str]:
     ``--network`` and one of the ``id_prefixes``. Docker starts such a container on no other copy.
     """
     prefixes = tuple(filter(None, id_prefixes))
-    replaceable = (copy.docker_id for copy in copies if copy.state is State.MAY_COLLIDE)
+    replaceable = (copy.docker_id for copy in copies if copy.state in REPLACEABLE)
     return {docker_id for docker_id in replaceable if docker_id.startswith(prefixes)}
 
 

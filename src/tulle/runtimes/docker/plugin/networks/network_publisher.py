@@ -22,20 +22,13 @@ from tulle.errors import Kind, UserError
 from tulle.host.concurrency.waiting import wait_until
 from tulle.networks.definitions import check_change, differences, is_same_file
 from tulle.networks.docker_subnets import DOCKER, is_left_to_hosts, may_borrow
-from tulle.networks.network import (
-    ALLOCATES_IN_RANGE,
-    SWARM_ENGINE,
-    UNCONFIRMED,
-    Network,
-    with_subnet,
-    without_subnet,
-)
+from tulle.networks.network import ALLOCATES_IN_RANGE, UNCONFIRMED, Network, with_subnet, without_subnet
 from tulle.networks.subnets import PREFIX
 from tulle.runtimes.docker.client import TIMEOUT, DockerClient, EngineUnreachable, Info
 from tulle.runtimes.docker.plugin.addresses.ipam_driver import Ipam
-from tulle.runtimes.docker.plugin.networks.copy_settings import definition
+from tulle.runtimes.docker.plugin.networks.copy_settings import definition, definition_of_copy
 from tulle.runtimes.docker.plugin.networks.engine_networks import ListedNetwork, inspect_network
-from tulle.runtimes.docker.plugin.networks.id_keeping import keeps_id
+from tulle.runtimes.docker.plugin.networks.id_keeping import MIN_DIVIDED_SIZE, keeps_id
 from tulle.runtimes.docker.plugin.networks.network_links import NetworkLinks
 from tulle.runtimes.docker.plugin.networks.network_records import NetworkRecord, NetworkRecords, Scope
 from tulle.runtimes.docker.plugin.networks.requested_subnets import (
@@ -51,10 +44,6 @@ CREATION_TIMEOUT, PAUSE = 15.0, 0.005
 
 FIRST_INSPECT_TIMEOUT = 1.0
 """Seconds until a hanging request for a new network is repeated, with the usual timeout."""
-
-MIN_DIVIDED_SIZE = 64
-"""In a smaller subnet, a host's share is too small to start a project while other hosts are unreachable. Such
-a network always keeps Docker's allocator, so two hosts that create it independently get two networks."""
 
 
 class NetworkPublisher:
@@ -84,18 +73,6 @@ class NetworkPublisher:
             self.engine_info = await self._engine.info()
             self._older_than_info = self._records.idents()
         return self.engine_info
-
-    def may_need_replacement(self, ident: str) -> bool:
-        """Whether a new network may have to be replaced, as far as is known before Docker tells its name.
-
-        That is so if its subnet is unconfirmed or must move, or if it may turn out to be a cluster network
-        whose copy is still ``missing`` here.
-        """
-        expected = {network.id for network in self._networks.all() if network.engine != SWARM_ENGINE}
-        copied = {record.network_id for record in self._records.all()}
-        missing = expected - self._records.removed_here - copied
-        is_confirmed = self._networks.creation_lock.is_held(ident)
-        return not is_confirmed or self._must_move(self._records.get(ident).subnet) or bool(missing)
 
     async def publish(self, ident: str) -> Network:
         """Publish a network that was created in this engine to all hosts. Calls may overlap."""
@@ -130,6 +107,12 @@ class NetworkPublisher:
         self._networks.end_reuse(record.subnet)
         return network
 
+    def publish_lost(self, listed: ListedNetwork) -> None:
+        """Publish the network behind a copy again, after its only host has lost the definition."""
+        record = self._records.get(listed.id)
+        network = self._networks.create(definition_of_copy(listed, record, self._networks.own_name))
+        self._records.add(self._links.linked(record, network))
+
     def _keeps_id(self, listed: ListedNetwork) -> bool:
         """Whether the Docker network must not be replaced. That includes a network whose record was lost
         (``Scope.UNKNOWN``), because it may have containers."""
@@ -146,9 +129,10 @@ class NetworkPublisher:
     def _create(self, listed: ListedNetwork, requested: Requested, generation: int) -> Network:
         """Create a network on all hosts, in the first of these forms that is possible:
 
-        1. With Docker's subnet and allocator, if they are confirmed, or the subnet is tiny and fixed.
+        1. With Docker's subnet, and its lowest addresses for this ``engine``, if they are confirmed, or
+           the subnet is tiny and fixed.
         2. The same, labelled as unconfirmed, if the Docker ID must stay.
-        3. Otherwise, or if the subnet must move: with tulle's allocator, for which ``engine`` is empty. tulle
+        3. Otherwise, or if the subnet must move: without an ``engine``, so all hosts allocate alike. tulle
            also chooses the subnet if it ``is_movable``: the user chose neither subnet nor gateway.
         """
         record = self._records.get(listed.id)

@@ -14,8 +14,9 @@ first row that applies decides:
 2   There is no candidate, and other hosts may still report one            unknown for now
 3   It looks like a part of the shared network: see ``_may_be_shared``     shared
 4   There are candidates, but all are less strict                          unknown
-5   It has tulle's IPAM driver, so its definition came from another host   unknown
-6   It has Docker's IPAM driver, so a user has created it here             published again
+5   It has Docker's IPAM driver, so a user has created it here             published again
+6   There are other hosts, from which its definition may have come         unknown
+7   This host is alone                                                     published again
 === ====================================================================== ============================
 
 Row 2 does not apply to the default network, which every host has. Row 1 also applies to networks that are
@@ -91,7 +92,7 @@ class NetworkRecovery:
                 )
 
     async def _decide_alone(self, listed: ListedNetwork, record: NetworkRecord, has_learned: bool) -> None:
-        """Rows 2 to 6, for a network that no candidate fits. Raises UserError while it stays unknown."""
+        """Rows 2 to 7, for a network that no candidate fits. Raises UserError while it stays unknown."""
         has_candidate = self._networks.channel.find(listed.name) is not None
         if not (has_learned or has_candidate or listed.name == self._driver):
             raise UserError("its record was lost, and no other host has reported it yet")
@@ -99,10 +100,12 @@ class NetworkRecovery:
             self._records.add(msgspec.structs.replace(record, isolated=None))  # its scope becomes SHARED
         elif has_candidate:
             raise UserError("its record was lost, and on other hosts it is not internal, or not default-deny")
-        elif record.own_ipam:  # Docker's address pool has the ID of the lost definition
+        elif not record.own_ipam:
+            self._publisher.publish_listed(listed)
+        elif self._networks.creation_lock.others():
             raise UserError("its record was lost, and no other host has it")
         else:
-            self._publisher.publish_listed(listed)
+            self._publisher.publish_lost(listed)
 
     def _best_candidate(self, listed: ListedNetwork, record: NetworkRecord) -> Network | None:
         """The candidate that fits best. If it differs from the Docker network, that is replaced later.

@@ -6,6 +6,7 @@ from unittest.mock import MagicMock, Mock
 import pytest
 
 from tulle.core.containers.inventory import ContainerInfo, Interface, Runtime
+from tulle.core.networks.reservations import Reservations
 from tulle.events import Save
 from tulle.host.state.store import Record
 from tulle.networks.network import SHARED, Network
@@ -62,7 +63,8 @@ def test_the_latest_address_is_still_first_after_a_restart_of_the_daemon() -> No
         records = sorted(Record(save.kind, save.key, save.value or b"") for save in saved)
         endpoint = Mock(network=shop, addresses=[IPv4Interface(address)], lacks_network=False)
         inventory = Mock(listeners=[])
-        former = FormerAddresses(inventory, Mock(at={"te1": endpoint}.get), records, saved.append, list)
+        endpoints, reservations = Mock(at={"te1": endpoint}.get), Reservations(lambda: None)
+        former = FormerAddresses(inventory, endpoints, records, saved.append, lambda: [shop], reservations)
         (listener,) = inventory.listeners
         listener(None, ContainerInfo(id="web", runtime=Runtime.DOCKER, interfaces=(Interface(veth="te1"),)))
     assert [str(IPv4Address(holder.address)) for holder in former.holders(shop, shop.range)] == addresses[
@@ -71,23 +73,41 @@ def test_the_latest_address_is_still_first_after_a_restart_of_the_daemon() -> No
 
 
 class BusyHost:
-    """Containers are known by the last byte of their address. All isolated networks have been removed."""
+    """Containers are known by the last byte of their address."""
 
     def __init__(self) -> None:
         self.running: dict[str, Mock] = {}
+        self.networks: list[Network] = []
+        self._disk: dict[str, Save] = {}
+        self.start_daemon()
+
+    def start_daemon(self) -> None:
         endpoints, self._inventory = MagicMock(at=self.running.get), Mock(listeners=[])
         endpoints.__iter__.side_effect = lambda: iter(self.running.values())
-        self.former = FormerAddresses(self._inventory, endpoints, [], Mock(), list)
+        records = [Record(save.kind, save.key, save.value) for save in self._disk.values() if save.value]
+        self.reservations = Reservations(lambda: None)
+        self.former = FormerAddresses(
+            self._inventory, endpoints, records, self._save, lambda: self.networks, self.reservations
+        )
 
-    def start(self, number: int, network: Network = SHARED) -> None:
+    def _save(self, save: Save) -> None:
+        self._disk[save.key] = save
+
+    def start(self, number: int, network: Network = SHARED, is_job: bool = False) -> None:
         name = str(number)
         self.running[name] = Mock(network=network, addresses=[IPv4Interface(number)], lacks_network=False)
-        container = ContainerInfo(id=name, runtime=Runtime.DOCKER, interfaces=(Interface(veth=name),))
+        container = ContainerInfo(
+            id=name,
+            name=name,
+            runtime=Runtime.DOCKER,
+            interfaces=(Interface(veth=name),),
+            is_auto_removed=is_job,
+        )
         self._inventory.listeners[0](None, container)
 
     def run_jobs(self, numbers: range, network: Network = SHARED) -> None:
         for number in numbers:
-            self.start(number, network)
+            self.start(number, network, is_job=True)
             del self.running[str(number)]
 
     def remembered(self) -> set[int]:
@@ -113,3 +133,25 @@ def test_holders_on_removed_networks_are_evicted_first(busy: BusyHost) -> None:
     busy.run_jobs(range(1, 3))
     busy.run_jobs(range(3, 100), Network(name="ci", subnet="10.9.0.0/24"))
     assert busy.remembered() == {1, 2}
+
+
+def test_jobs_do_not_evict_a_stopped_service(busy: BusyHost) -> None:
+    busy.start(1)
+    busy.running.clear()
+    busy.run_jobs(range(2, 100))
+    assert busy.reservations.latest(SHARED.id) == {1}
+
+
+def test_a_reservation_outlasts_the_daemon_but_not_its_network(busy: BusyHost) -> None:
+    shop = Network(name="shop", subnet="10.9.0.0/24")
+    busy.networks = [shop]
+    busy.start(1, shop)
+    busy.run_jobs(range(2, 3), shop)
+    busy.start_daemon()
+    assert (busy.reservations.latest(shop.id), busy.reservations.unreserved(shop)) == ({1}, [2])
+    busy.networks = []
+    busy.former.networks_changed()
+    assert not busy.reservations.was_used(shop, 1)
+    busy.networks = [shop]  # the same file gives the same network
+    busy.start_daemon()
+    assert not busy.reservations.was_used(shop, 1)

@@ -85,9 +85,17 @@ async def test_the_requesting_container_is_identified(
         monkeypatch.setattr(requester, "TIMEOUT", 0.1)
     endpoints = Endpoints()
     finder = Requester(cast(Any, Engine(locked)), Inventory(endpoints), endpoints, lambda: True)
-    # `docker cp` mounts a container too.
-    finder.engine_info = mount(tmp_path, store, {"web", *(summary.id for summary in locked)})
+    finder.engine_info = mount(tmp_path, store, {summary.id for summary in locked})
     assert await finder.predecessor(SHOP, [WEB, DB]) == expected
+
+
+@pytest.mark.parametrize("store", ["overlay2", "containerd"])
+async def test_containers_that_start_together_are_not_inspected(store: str, tmp_path: Path) -> None:
+    spy, endpoints = Mock(wraps=Engine([container("web"), container("db")])), Endpoints()
+    finder = Requester(spy, Inventory(endpoints), endpoints, lambda: True)
+    finder.engine_info = mount(tmp_path, store, {"web", "db"})
+    assert await finder.predecessor(SHOP, [WEB, DB]) is None
+    spy.request.assert_not_called()
 
 
 @pytest.mark.parametrize("store", ["overlay2", "containerd"])

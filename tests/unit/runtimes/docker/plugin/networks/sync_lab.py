@@ -113,6 +113,12 @@ class FakeEngine(DockerClient):
     def problems(self) -> list[Problem]:
         return self.ours.problems() + self.reconciler.status.problems()
 
+    def make_by_api(self, name: str, subnet: str) -> str:
+        """As docker-py does, whose networks keep their ID."""
+        ident = self.make(name, subnet)
+        self.there[ident]["IPAM"]["Options"] = None
+        return ident
+
     def make(self, name: str, subnet: str, **more: Any) -> str:
         """As the command line does."""
         ident = f"{len(self.there)}{name}"

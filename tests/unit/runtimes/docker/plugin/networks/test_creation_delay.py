@@ -3,6 +3,7 @@
 import asyncio
 import errno
 import os
+from contextlib import ExitStack
 from pathlib import Path
 from unittest.mock import patch
 
@@ -11,7 +12,7 @@ import pytest
 from tulle.host.concurrency import failures
 from tulle.runtimes.docker.client import Info
 from tulle.runtimes.docker.plugin.networks import creation_delay
-from tulle.runtimes.docker.plugin.networks.creation_delay import delayed_containers
+from tulle.runtimes.docker.plugin.networks.creation_delay import CreationDelay
 
 
 @pytest.fixture
@@ -27,14 +28,35 @@ def open_without_waiting(path: Path) -> None:
 
 
 async def test_docker_waits_until_the_end(tmp_path: Path, image: Path) -> None:
-    with delayed_containers(Info(docker_root_dir=str(tmp_path))), pytest.raises(BlockingIOError):
+    with CreationDelay().hold(Info(docker_root_dir=str(tmp_path))), pytest.raises(BlockingIOError):
         open_without_waiting(image)
     open_without_waiting(image)
 
 
+async def test_concurrent_replacements_share_the_leases(tmp_path: Path, image: Path) -> None:
+    delay, engine = CreationDelay(), Info(docker_root_dir=str(tmp_path))
+    with ExitStack() as second:
+        with delay.hold(engine):
+            second.enter_context(delay.hold(engine))
+        with pytest.raises(BlockingIOError):
+            open_without_waiting(image)
+    open_without_waiting(image)
+
+
+async def test_a_waiting_container_is_noticed(tmp_path: Path, image: Path) -> None:
+    delay = CreationDelay()
+    with delay.hold(Info(docker_root_dir=str(tmp_path))):
+        waiting = asyncio.create_task(delay.wait_for_container(3600))
+        await asyncio.sleep(0.01)
+        assert not waiting.done()
+        reader = asyncio.create_task(asyncio.to_thread(image.read_bytes))
+        await asyncio.wait_for(waiting, 30)
+    assert await reader == b""
+
+
 async def test_the_delay_has_a_limit(tmp_path: Path, image: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(creation_delay, "MAX_DELAY", 0)
-    with delayed_containers(Info(docker_root_dir=str(tmp_path))):
+    with CreationDelay().hold(Info(docker_root_dir=str(tmp_path))):
         await asyncio.sleep(0.01)
         open_without_waiting(image)
 
@@ -42,10 +64,10 @@ async def test_the_delay_has_a_limit(tmp_path: Path, image: Path, monkeypatch: p
 async def test_a_file_system_without_leases_is_reported(tmp_path: Path, image: Path) -> None:
     with (
         patch("fcntl.fcntl", side_effect=OSError(errno.EINVAL, "invalid")),
-        delayed_containers(Info(docker_root_dir=str(tmp_path))),
+        CreationDelay().hold(Info(docker_root_dir=str(tmp_path))),
     ):
         assert "cannot be leased" in str(failures.problems())
-    with image.open(), delayed_containers(Info(docker_root_dir=str(tmp_path))):  # Docker is reading it
+    with image.open(), CreationDelay().hold(Info(docker_root_dir=str(tmp_path))):  # Docker is reading it
         assert failures.problems() == []
 
 
@@ -61,5 +83,5 @@ async def test_containerd_waits_too(tmp_path: Path, root: str, monkeypatch: pyte
         creation_delay.CONTAINERD_CONFIG.write_text(f'root = "{tmp_path / root}"')
     store = ["driver-type", "io.containerd.snapshotter.v1"]
     engine = Info(docker_root_dir=str(tmp_path / "docker"), driver_status=[store])
-    with delayed_containers(engine), pytest.raises(BlockingIOError):
+    with CreationDelay().hold(engine), pytest.raises(BlockingIOError):
         open_without_waiting(manifest)

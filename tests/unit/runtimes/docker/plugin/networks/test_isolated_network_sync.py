@@ -41,12 +41,7 @@ from tulle.networks.host_advertisements import (
 from tulle.networks.network import HOST_ADDRESS, Network
 from tulle.problems import Code
 from tulle.runtimes.docker.client import TIMEOUT, EngineRefused, EngineUnreachable
-from tulle.runtimes.docker.plugin.networks import (
-    engine_copies,
-    isolated_network_sync,
-    network_lifecycle,
-    network_status,
-)
+from tulle.runtimes.docker.plugin.networks import engine_copies, network_lifecycle, network_status
 from tulle.runtimes.docker.plugin.networks.copy_settings import creation_request
 from tulle.runtimes.docker.plugin.networks.engine_networks import ListedNetwork
 
@@ -270,7 +265,7 @@ async def test_of_two_networks_of_one_name_the_unused_one_yields(engine: FakeEng
 
 async def test_docker_allocates_no_addresses_where_others_have_low_ones(engine: FakeEngine) -> None:
     here = cast(Here, engine.ours.networks)
-    await engine.ours.publish(engine.make("shop", "172.18.0.0/16"))
+    await engine.ours.publish(engine.make_by_api("shop", "172.18.0.0/16"))
     (network,) = here.all()
     engine.known.joined.update(engine.there)
     other = NetworkChannel(PeerName(2))
@@ -620,14 +615,6 @@ async def test_a_tiny_subnet_keeps_dockers_allocator(engine: FakeEngine, subnet:
     assert [(record.subnet_text, record.own_ipam) for record in engine.known.all()] == [(subnet, own_ipam)]
 
 
-@pytest.mark.parametrize("name", ["shop", "blog"])
-async def test_containers_are_delayed_only_for_a_replacement(engine: FakeEngine, name: str) -> None:
-    engine.known.set_removed_here(engine.ours.networks.create(BLOG).id)
-    with patch.object(isolated_network_sync, "delayed_containers") as delay:
-        await engine.ours.follow_creation(engine.make(name, "172.19.0.0/16"), Mock())
-    assert delay.called == (name == "blog")
-
-
 async def test_an_unconfirmed_network_stays_in_the_engines_pool(engine: FakeEngine) -> None:
     engine.address_pools = [{"Base": "100.80.0.0/16", "Size": 24}]
     shop = await create_unconfirmed(engine, "shop", "100.80.1.0/24")
@@ -707,7 +694,7 @@ async def test_no_first_container_starts_on_a_network_that_has_lost_its_name(eng
 async def test_the_first_engine_keeps_its_copy_while_a_container_is_about_to_start(
     engine: FakeEngine, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    ident = engine.make("shop", "172.18.0.0/16")
+    ident = engine.make_by_api("shop", "172.18.0.0/16")
     await engine.synchronize()
     (shop,) = engine.ours.networks.all()
     engine.created = ["shop"]
@@ -724,7 +711,7 @@ async def test_the_first_engine_keeps_a_copy_whose_id_a_container_needs(
     engine: FakeEngine, mode: str, is_kept: bool
 ) -> None:
     """Docker cannot change the network mode, so that container would never start again."""
-    ident = engine.make("shop", "172.18.0.0/16")
+    ident = engine.make_by_api("shop", "172.18.0.0/16")
     await engine.synchronize()
     (shop,) = engine.ours.networks.all()
     engine.stopped, engine.network_mode = [ident], mode
