@@ -142,6 +142,10 @@ class Cluster:
     def networks(self, host: str) -> set[str]:
         return {network["Name"] for network in self.docker_networks(host) if network["Driver"] == "tulle"}
 
+    def has_dockers_allocator(self, host: str) -> bool:
+        ours = (network for network in self.docker_networks(host) if network["Driver"] == "tulle")
+        return not self.has_podman(host) and any(network["IPAM"]["Driver"] != "tulle" for network in ours)
+
     def containers(self) -> list[Container]:
         found = [
             self._container(host, listed["Id"])

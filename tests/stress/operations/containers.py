@@ -56,6 +56,7 @@ class Container:
     network_owner: str
     """For a sidecar, the ID of the container whose network namespace it uses."""
     is_podman: bool
+    is_auto_removed: bool
 
     def __str__(self) -> str:
         return f"{self.name}@{self.host}"
@@ -122,6 +123,7 @@ def parse_container(host: str, inspection: Any, is_podman: bool) -> Container:
         first_network="" if is_podman or network_owner else network_mode,
         network_owner=network_owner,
         is_podman=is_podman,
+        is_auto_removed=inspection["HostConfig"]["AutoRemove"],
         configured_networks=sorted(networks),
         configured_aliases={
             alias for settings in networks.values() for alias in settings.get("Aliases") or ()

@@ -120,6 +120,8 @@ async def _check_cluster_status(model: Model, host: str) -> str:
 def _possible_problems(model: Model, host: str) -> set[str]:
     """The consequences of the operators' own mistakes, and of past faults."""
     possible = set()
+    if model.cluster.has_dockers_allocator(host):  # a network that got a running container immediately
+        possible.add("addresses-unstable")
     if model.changing_networks():  # Docker cannot change the network of running containers
         possible |= {"network-split", "port-conflict"}
     if model.has_one_subnet_twice():

@@ -16,6 +16,7 @@ from stress.operations.history import CONCURRENTLY, THEN, Finding
 from stress.operations.leaks import Leaks
 from stress.operations.model import Checks, Model
 from stress.operations.open_connections import OpenConnections
+from stress.operations.stale_clients import StaleClients
 from stress.operations.workloads import FIXED_PREFIX, HOSTS, SHARED_NETWORK
 
 _PATIENCE, _PATIENCE_AFTER_FAULT = 20 * SLOWNESS, 60 * SLOWNESS
@@ -41,6 +42,7 @@ class Player:
         self.model, self.cluster = model, model.cluster
         self.played: list[str] = []
         self._connections = OpenConnections(self.model)
+        self._stale_clients = StaleClients(self.model)
         self.cluster.lab.at_end(self._connections.close)
 
     def play(self, steps: Iterable[str]) -> None:
@@ -86,10 +88,12 @@ class Player:
         self._end_step()
 
     def _end_step(self) -> None:
+        asyncio.run(self._stale_clients.check())
         self.model.note_agreement()
         if not self.cluster.has_fault:
             self.cluster.wait_connected()
             asyncio.run(self._connections.open_missing())
+            asyncio.run(self._stale_clients.resolve_new_names())
 
     def _execute(self, impaired: set[str], sequence: str) -> None:
         for command in sequence.split(THEN):

@@ -7,8 +7,8 @@ from unittest.mock import Mock
 
 import msgspec
 import pytest
-
 from core.node.runner_rig import Rig
+
 from tulle.core.containers.inventory import ContainerInfo, Inventory, Runtime
 from tulle.core.networks.addresses import NetworkAddresses
 from tulle.core.node.rpc import Rpc
