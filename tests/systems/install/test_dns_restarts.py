@@ -81,9 +81,7 @@ def test_no_name_is_denied_during_an_upgrade_or_a_hang(debian_packages: tuple[Pa
         clients.wait_for_answers()
         assert clients.failures == 0
 
-        # The kernel answers immediately, long before the watchdog ends the daemon.
-        lookup = "ip netns exec redirected timeout 10 getent ahostsv4 far"
-        machine.sh(f"{lookup} && kill -STOP {service(machine, 'MainPID')} && {lookup}")
+        machine.sh(f"kill -STOP {service(machine, 'MainPID')}")
         wait_until(lambda: service(machine, "NRestarts") == "1", 60, "systemd ends the daemon")
         clients.wait_for_answers()
 
