@@ -47,10 +47,19 @@ def shell(engine: Engine, *lines: str) -> str:
 def test_the_network_is_called_weave(launched: Engine) -> None:
     launched.wait_network("weave")
     listed = launched.docker("network", "ls", "--format", "{{.Name}} {{.Driver}} {{.Scope}}").stdout
-    assert "weave weave local" in listed.splitlines()
+    assert "weave tulle local" in listed.splitlines()
     launched.run("plain", options=["--network", "weave"])
     wait_until(lambda: shell(launched, "weave dns-lookup plain"), what="the container has a name")
     assert launched.inside("plain", "ping", "-c", "1", "plain.weave.local")
+
+
+@pytest.mark.parametrize("driver", ["tulle", "weave"])
+def test_the_driver_has_both_names(launched: Engine, driver: str) -> None:
+    launched.wait_network("weave")
+    launched.docker("network", "create", "--driver", driver, f"of-{driver}")
+    launched.run(f"server-{driver}", options=["--network", f"of-{driver}"])
+    launched.docker("run", "--rm", "--network", f"of-{driver}", IMAGE, "ping", "-c", "1", f"server-{driver}")
+    assert f"of-{driver}" in shell(launched, "tulle network ls")
 
 
 def test_a_shell_uses_the_proxy_and_goes_back(launched: Engine) -> None:

@@ -47,6 +47,7 @@ from tulle.runtimes.docker.plugin.containers.container_repair import ContainerRe
 from tulle.runtimes.docker.plugin.containers.endpoint_names import EndpointNames
 from tulle.runtimes.docker.plugin.containers.gwbridge import Gwbridge, remove_gwbridge
 from tulle.runtimes.docker.plugin.containers.start_check import StartCheck
+from tulle.runtimes.docker.plugin.driver_names import DRIVER
 from tulle.runtimes.docker.plugin.driver_server import DriverServer
 from tulle.runtimes.docker.plugin.leftovers import Leftovers
 from tulle.runtimes.docker.plugin.network_driver import Driver, InterfaceOptions
@@ -275,7 +276,7 @@ class Plugin:
             self.problem = str(error)
             raise
         self.problem = ""
-        fail_fast_file.write(self._options.plugin_name)
+        fail_fast_file.write(DRIVER)
         await self._server.listen(self._lease.listener)
         self._rechecks.request(self._keep_lease, self._lease)
 
@@ -312,6 +313,8 @@ class Plugin:
         changes, unknown = self._changes, self._networks.unknown()
         await self._listen()
         pause = await self._reconciler.reconcile(self._containers.addresses.default_subnet)
+        for second_name in {network.driver for network in self._reconciler.listed} - {DRIVER}:
+            fail_fast_file.write(second_name)
         await self._driver.route()  # slow, and users may wait for a network
         await self._driver.apply_recovered_records()
         self._has_reconciled.set()

@@ -14,6 +14,7 @@ from tulle.host.netlink.interfaces import uses_ipv6
 from tulle.networks.network import Network
 from tulle.runtimes.docker.client import DockerClient, EngineRefused
 from tulle.runtimes.docker.plugin.addresses.ipam_driver import Ipam
+from tulle.runtimes.docker.plugin.driver_names import DRIVER
 from tulle.runtimes.docker.plugin.networks.copy_settings import creation_request
 from tulle.runtimes.docker.plugin.networks.engine_networks import (
     create_network,
@@ -47,7 +48,7 @@ class EngineCopies:
         """Create the engine's copy of a network. ``attachable``: a user has asked for that in this engine.
         It changes nothing for other hosts.
         """
-        wanted = creation_request(network, self.name_of(network), self._driver, uses_ipv6())
+        wanted = creation_request(network, self.name_of(network), DRIVER, uses_ipv6())
         if attachable:
             wanted["Attachable"] = True
         self._networks.end_reuse(network.range)  # Docker must not choose this subnet for another network

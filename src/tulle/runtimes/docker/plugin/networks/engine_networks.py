@@ -10,6 +10,7 @@ import msgspec
 from tulle.networks.network import HOST_ADDRESS
 from tulle.networks.options import is_default_deny
 from tulle.runtimes.docker.client import SWARM_TIMEOUT, TIMEOUT, DockerClient, Summary, unless_missing
+from tulle.runtimes.docker.plugin.driver_names import driver_names
 from tulle.runtimes.docker.plugin.networks.network_records import NetworkRecord, make_network
 from tulle.runtimes.docker.plugin.protocol import plugin_messages
 from tulle.runtimes.docker.plugin.protocol.plugin_messages import IpamData, NetworkCreation
@@ -81,9 +82,10 @@ class ListedNetwork(msgspec.Struct, frozen=True, rename="pascal"):
         """
         # tulle's copies of a network show the host's address as their gateway, but no user chose it.
         host_address = (self.labels or {}).get(HOST_ADDRESS)
+        has_own_ipam = self.ipam.driver in driver_names(driver)
         data = [
             IpamData(
-                SPACE if self.ipam.driver == driver else "",  # the address space of tulle's IPAM driver
+                SPACE if has_own_ipam else "",  # the address space of tulle's IPAM driver
                 config.subnet,
                 "" if config.gateway == host_address else _with_length(config.gateway, config.subnet),
                 {
@@ -103,9 +105,9 @@ class ListedNetwork(msgspec.Struct, frozen=True, rename="pascal"):
 
 
 async def list_networks(engine: DockerClient, driver: str = "") -> list[ListedNetwork]:
-    """The networks of one driver, or of all. Raises EngineUnreachable, EngineRefused."""
+    """All networks, or tulle's for this --plugin-name. Raises EngineUnreachable, EngineRefused."""
     networks = await engine.get("/networks", list[ListedNetwork])
-    return [network for network in networks if driver in ("", network.driver)]
+    return [network for network in networks if not driver or network.driver in driver_names(driver)]
 
 
 def networks_of(containers: Sequence[Summary]) -> set[str]:

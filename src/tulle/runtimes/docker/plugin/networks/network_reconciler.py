@@ -1,7 +1,7 @@
 """The reconcile pass over Docker's networks: lists them once, and then corrects the driver's records, the
 default network and the isolated networks.
 
-The *default network* is named like the driver, and exists in every engine.
+The *default network* is named by ``--plugin-name``, and exists in every engine.
 """
 
 from collections.abc import Callable
@@ -11,6 +11,7 @@ from ipaddress import IPv4Network
 from tulle.host.concurrency.checks import REPORT_DELAY, RETRY_DELAY
 from tulle.host.concurrency.grace_period import GracePeriod
 from tulle.runtimes.docker.client import DockerClient
+from tulle.runtimes.docker.plugin.driver_names import DRIVER, driver_names
 from tulle.runtimes.docker.plugin.networks.engine_networks import (
     ListedNetwork,
     create_network,
@@ -29,7 +30,7 @@ UNLISTED_TIMEOUT = 60.0
 class NetworkReconciler:
     """Runs one such pass whenever the plugin asks, and returns when the next is due.
 
-    ``driver`` is also the name of the default network. ``isolated`` is None without IPAM.
+    ``driver`` is the ``--plugin-name``. ``isolated`` is None without IPAM.
     """
 
     def __init__(
@@ -64,7 +65,7 @@ class NetworkReconciler:
         """One pass. Returns the seconds until the next. Raises UserError if the engine fails as a whole."""
         self._records.just_removed.clear()  # collects the removals that overtake this listing
         networks = await list_networks(self._engine)
-        self.listed = [network for network in networks if network.driver == self._driver]
+        self.listed = [network for network in networks if network.driver in driver_names(self._driver)]
         if (listed_ids := {network.id for network in networks}) != self._listed_ids:
             self._listed_ids = listed_ids
             self.status.retry_now()
@@ -98,8 +99,8 @@ class NetworkReconciler:
         if not existing:
             wanted = {
                 "Name": name,
-                "Driver": name,
-                "IPAM": {"Driver": name, "Config": [{"Subnet": str(subnet)}]},
+                "Driver": DRIVER,
+                "IPAM": {"Driver": DRIVER, "Config": [{"Subnet": str(subnet)}]},
             }
             remedy = "remove a Docker network that conflicts with it, or let Docker connect to tulle's socket"
             describe = partial(unusable_network, name, remedy=remedy)

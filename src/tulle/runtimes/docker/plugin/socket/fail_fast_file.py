@@ -12,6 +12,7 @@ from pathlib import Path
 
 from tulle.host.state.atomic_files import replace_file
 from tulle.host.system.paths import path_exists
+from tulle.runtimes.docker.plugin.driver_names import driver_names
 from tulle.runtimes.docker.plugin.socket.responder import REFUSAL
 
 DIRECTORY = Path("/etc/docker/plugins")
@@ -26,9 +27,9 @@ def write(driver: str, directory: Path = DIRECTORY) -> None:
     wanted = {"Name": driver, "Addr": f"{_NO_PROTOCOL}{REFUSAL['Err']}"}
     try:
         # An empty file has nothing to keep, and a full disk may have left it.
-        is_foreign = path_exists(path) and path.stat().st_size > 0 and not exists(driver, directory)
+        is_foreign = path_exists(path) and path.stat().st_size > 0 and not _is_ours(path)
         if path_exists(path.with_suffix(".spec")):
-            remove(driver, directory)
+            _remove(path)
         elif not is_foreign:
             directory.mkdir(parents=True, exist_ok=True)
             replace_file(path, json.dumps(wanted).encode(), 0o644)
@@ -36,19 +37,27 @@ def write(driver: str, directory: Path = DIRECTORY) -> None:
         log.info("Docker will wait for tulle at boot: %s", error)
 
 
-def exists(driver: str, directory: Path = DIRECTORY) -> bool:
-    """Whether tulle has written the file. After a daemon has stopped, that means that Docker has networks."""
+def exists(plugin_name: str, directory: Path = DIRECTORY) -> bool:
+    """Whether tulle has written a file. After a daemon has stopped, that means that Docker has networks."""
+    return any(_is_ours(directory / f"{driver}.json") for driver in driver_names(plugin_name))
+
+
+def remove(plugin_name: str, directory: Path = DIRECTORY) -> None:
+    """Remove the files that tulle has written, for both names of the driver."""
+    for driver in driver_names(plugin_name):
+        _remove(directory / f"{driver}.json")
+
+
+def _is_ours(path: Path) -> bool:
     try:
-        return bool(json.loads((directory / f"{driver}.json").read_text())["Addr"].startswith(_NO_PROTOCOL))
+        return bool(json.loads(path.read_text())["Addr"].startswith(_NO_PROTOCOL))
     except OSError, ValueError, LookupError, TypeError, AttributeError:
         return False  # there is none, or it describes a driver in another way
 
 
-def remove(driver: str, directory: Path = DIRECTORY) -> None:
-    """Remove the file if tulle has written it."""
-    path = directory / f"{driver}.json"
+def _remove(path: Path) -> None:
     try:
-        if exists(driver, directory):
+        if _is_ours(path):
             path.unlink()
     except OSError as error:
         log.warning("%s could not be removed: %s", path, error)

@@ -3,6 +3,9 @@
 The responder is started if none runs, and passes the file descriptor over a second unix socket. When that
 connection closes, even by a crash of the daemon, the responder serves Docker again. If the responder exits
 instead, the daemon keeps serving, and renews the lease with the next responder.
+
+Docker finds a driver by the name of its socket. The responder has bound one of the ``driver_names``, and the
+other name is a symbolic link, which Docker follows (``LocalRegistry.Plugin`` in moby 28's pkg/plugins).
 """
 
 import asyncio
@@ -21,6 +24,7 @@ from tulle.config.options import LaunchOptions
 from tulle.errors import UserError
 from tulle.host.concurrency import failures
 from tulle.problems import Code
+from tulle.runtimes.docker.plugin.driver_names import driver_names
 from tulle.runtimes.docker.plugin.socket.responder import END, MAX_REASON_SIZE
 
 log = logging.getLogger(__name__)
@@ -40,7 +44,7 @@ class Lease:
         self._path, self._lease_path = path, lease
         self.listener = listener
         self._lender = lender
-        self._inode = inode_of(str(path))
+        self._inodes = _inodes_of(path)
         self._is_watched = False
         self.lock()
 
@@ -49,7 +53,7 @@ class Lease:
 
     def is_valid(self) -> bool:
         """False if the socket's file was removed or replaced, or if ``watch`` saw the responder exit."""
-        return self._lender.fileno() >= 0 and 0 != self._inode == inode_of(str(self._path))
+        return self._lender.fileno() >= 0 and all(self._inodes) and self._inodes == _inodes_of(self._path)
 
     def watch(self, on_exit: Callable[[], None]) -> None:
         """Call ``on_exit`` when the current responder exits."""
@@ -69,7 +73,7 @@ class Lease:
         log.info("borrowing %s again: its file was removed, or the responder has exited", self._path)
         self._disconnect()
         listener, self._lender = await _request(self._path, self._lease_path)
-        self._inode = inode_of(str(self._path))
+        self._inodes = _inodes_of(self._path)
         is_new = os.fstat(listener.fileno()).st_ino != os.fstat(self.listener.fileno()).st_ino
         if is_new:
             self.listener = listener
@@ -82,6 +86,8 @@ class Lease:
         """Return the socket to the responder. With ``end``, the responder exits and removes it."""
         with contextlib.suppress(OSError):
             if end:
+                for link in filter(Path.is_symlink, _paths_of(self._path)):
+                    link.unlink()
                 self._lender.send(END)
         self.listener.close()
         self._disconnect()
@@ -124,11 +130,34 @@ async def _request(path: Path, lease: Path) -> tuple[socket.socket, socket.socke
         raise UserError(f"Docker's plugin socket {path} is not available", 503)
     listener = await asyncio.to_thread(_received, lender)
     if isinstance(listener, socket.socket):
-        return listener, lender
+        try:
+            _link_names(path, Path(listener.getsockname()))
+        except OSError as error:
+            listener.close()
+            listener = str(error)
+        else:
+            return listener, lender
     lender.close()
     if listener:  # the reason, instead of a socket
         raise UserError(f"Docker's plugin socket {path} is not available: {listener}", 503)
     raise UserError(f"another daemon serves Docker's plugin socket {path}; an engine can have only one", 409)
+
+
+def _paths_of(path: Path) -> list[Path]:
+    """The socket's path for each name of the driver."""
+    return [path.with_stem(name) for name in sorted(driver_names(path.stem))]
+
+
+def _inodes_of(path: Path) -> list[int]:
+    return [inode_of(str(each)) for each in _paths_of(path)]
+
+
+def _link_names(path: Path, bound: Path) -> None:
+    """Let each name of the driver resolve to the socket that the responder has bound. Raises OSError."""
+    for link in _paths_of(path):
+        if link.name != bound.name and link.resolve() != link.with_name(bound.name).resolve():
+            link.unlink(missing_ok=True)
+            link.symlink_to(bound.name)
 
 
 async def _connect(lease: Path) -> socket.socket | None:

@@ -262,3 +262,21 @@ def test_the_responder_accepts_only_release_calls() -> None:
     assert all(answer(call) == (200, {}) for call in ACCEPTED)
     assert answer("NetworkDriver.CreateEndpoint")[0] == 503
     assert answer("")[0] == 503
+
+
+@pytest.mark.parametrize(("first", "second"), [("tulle", "weave"), ("weave", "tulle")])
+async def test_the_driver_has_both_names_whichever_the_responder_has_bound(
+    places: Places, first: str, second: str
+) -> None:
+    """systemd binds tulle.sock, and a responder of `weave launch` binds weave.sock."""
+    (await borrow(places.plugin.with_stem(first), places.lease)).give_back(end=False)
+    lease = await borrow(places.plugin.with_stem("weave"), places.lease)
+    assert lease.is_valid()
+    places.plugin.with_stem(second).unlink()
+    assert not lease.is_valid()
+    assert not await lease.renew()
+    assert places.plugin.samefile(places.plugin.with_stem("weave"))
+    lease.give_back(end=True)
+    assert not places.plugin.with_stem(second).is_symlink()
+    while places.lease.exists():  # noqa: ASYNC110
+        await asyncio.sleep(0.01)
