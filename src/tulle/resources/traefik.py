@@ -12,14 +12,14 @@ import json
 import re
 from collections import ChainMap
 from collections.abc import Callable, Collection, Container, Iterable, Iterator, Mapping, Sequence
-from functools import partial
+from functools import partial, reduce
 from typing import Any, NamedTuple
 
 import msgspec
 
 from tulle.errors import UserError
 from tulle.names.short_names import some_of
-from tulle.resources.traefik_options import OFF, Path, parse_label
+from tulle.resources.traefik_options import OFF, NewOption, Path, parse_label
 
 PREFIX = "traefik."
 ENABLE = "traefik.enable"
@@ -40,12 +40,26 @@ _TRUE, _FALSE = ("true", "t", "1"), ("false", "f", "0")
 _REFERENCES: dict[str, dict[tuple[str, ...], str]] = {
     "routers": {("middlewares",): "middlewares", ("service",): "services", ("parentrefs",): "routers"},
     "services": {("middlewares",): "middlewares"},
-    "middlewares": {("chain", "middlewares"): "middlewares", ("errors", "service"): "services"},
+    "middlewares": {
+        ("chain", "middlewares"): "middlewares",
+        ("errors", "service"): "services",
+        ("tap", "request", "service"): "services",
+        ("tap", "response", "service"): "services",
+    },
 }
 """For each kind of object: its options that name other objects, with the kind of these objects."""
 
 _SECRETS = {"basicauth", "digestauth", "forwardauth", "customrequestheaders", "plugin"}
 """The middlewares and options that have password hashes, keys or tokens."""
+
+_NO_RESTRICTIONS = (
+    *("addprefix", "circuitbreaker", "compress", "contenttype", "errors", "grpcweb", "headers", "retry"),
+    *("redirectregex", "redirectscheme", "replacepath", "replacepathregex", "stripprefix"),
+    "stripprefixregex",
+)
+"""The middlewares that work without a new option. In any other, that option may restrict who has access."""
+_NOBODY = "255.255.255.255/32"
+"""An address that no client has."""
 
 Options = dict[str, Any]
 
@@ -231,7 +245,7 @@ def _change_references(kinds: Options, change: Callable[[str, str], str]) -> Non
     for kind, references in _REFERENCES.items():
         for options in kinds.get(kind, {}).values():
             for (*parents, option), target in references.items():
-                parent = options.get(parents[0], {}) if parents else options
+                parent = reduce(lambda outer, key: outer.get(key, {}), parents, options)
                 if isinstance(names := parent.get(option), list):
                     parent[option] = [change(target, name) for name in names]
                 elif names is not None:
@@ -270,30 +284,54 @@ def parse_labels(labels: Mapping[str, str]) -> Options:
 
     Raises UserError with each label that Traefik would reject, and why.
     """
+    return _parse(labels)[0]
+
+
+def _parse(labels: Mapping[str, str]) -> tuple[Options, list[str]]:
+    """The configuration, and what has happened to each new option.
+
+    Traefik would refuse all sites for an option that it does not know, so a new option is left out. If it may
+    be a restriction, its middleware refuses all clients instead. The container's other routers keep working.
+    """
     if sum(len(key) + len(value) for key, value in labels.items()) > MAX_LABELS_LENGTH:
         raise UserError(f"they have more than {MAX_LABELS_LENGTH} characters")
     enable = labels.get(ENABLE, "true").lower()
     if enable in _FALSE:
-        return {}
+        return {}, []
     options: dict[Path, object] = {}
+    new: list[NewOption] = []
     rejected = [] if enable in _TRUE else ["the value of traefik.enable is not true or false"]
     for key in labels:
         if not _OPTION.match(key) or _NOT_FOR_LABELS.match(key):
             continue
         try:
             options.update([parse_label(key, labels[key])])
+        except NewOption as option:
+            new.append(option)
         except UserError as error:
             rejected.append(str(error))
     if rejected:
         raise UserError(some_of(rejected))
     config: Options = _nested(options)
-    return config
+    return config, [_without_option(config, option) for option in new]
+
+
+def _without_option(config: Options, option: NewOption) -> str:
+    """Make the configuration safe without a new option, in place. Returns the consequence for the user."""
+    protocol, kind, name, first = map(str, option.path[:4])
+    if kind == "middlewares":
+        middlewares = config.setdefault(protocol, {}).setdefault(kind, {})
+        name = next((known for known in middlewares if known.lower() == name.lower()), name)
+        if first not in _NO_RESTRICTIONS or first not in middlewares.get(name, ()):
+            middlewares[name] = {"ipallowlist": {"sourcerange": [_NOBODY]}}
+            return f"{option}, so the middleware {name} refuses all clients; define it in a Traefik file"
+    return str(option)
 
 
 def without_effect(labels: Mapping[str, str]) -> list[str]:
     """Why some labels do nothing, although Traefik accepts the others. Raises UserError."""
-    protocols = parse_labels(labels)
-    reasons = [f"{key[:200]} is read only from files" for key in labels if _NOT_FOR_LABELS.match(key)]
+    protocols, reasons = _parse(labels)
+    reasons += [f"{key[:200]} is read only from files" for key in labels if _NOT_FOR_LABELS.match(key)]
     for protocol in ("http", "tcp"):
         routers = protocols.get(protocol, {}).get("routers", {})
         reasons += [f"the router {name} has no rule" for name in routers if not routers[name].get("rule")]

@@ -1,9 +1,10 @@
-"""Validates containers' Traefik labels against the options of Traefik 3.7, and parses them.
+"""Validates containers' Traefik labels against the options of Traefik 3.8, and parses them.
 
 Traefik refuses a whole configuration for one unknown option or wrong value, so each label is checked
-first.
+first. An unknown option that resembles a known one is a mistake. Any other may be from a later Traefik.
 """
 
+import difflib
 import re
 from functools import cache
 from typing import Any
@@ -25,7 +26,7 @@ _OPTIONS = """
 http.routers.* tcp.routers.* udp.routers.*: entrypoints, service
 http.routers.* tcp.routers.*: middlewares, rule rulesyntax priority# tls! tls.options tls.certresolver
     tls.domains.[].main tls.domains.[].sans,
-http.routers.*: parentrefs,
+http.routers.*: parentrefs, respondingtimeouts.readtimeout~ respondingtimeouts.writetimeout~
 http.routers.*.observability: accesslogs? metrics? tracing? traceverbosity
 tcp.routers.*: tls.passthrough?
 tls.stores.*.defaultgeneratedcert: resolver domain.main domain.sans,
@@ -47,7 +48,7 @@ http.middlewares.*: addprefix.prefix stripprefix.prefixes, stripprefix.forceslas
     ipallowlist.rejectstatuscode# plugin.*.**
 basicauth digestauth: users, usersfile realm removeheader? headerfield
 buffering: maxrequestbodybytes# memrequestbodybytes# maxresponsebodybytes# memresponsebodybytes#
-    retryexpression
+    retryexpression disablerequestbuffer? disableresponsebuffer?
 circuitbreaker: expression checkperiod~ fallbackduration~ recoveryduration~ responsecode#
 compress: excludedcontenttypes, includedcontenttypes, minresponsebodybytes# encodings, defaultencoding
 encodedcharacters: allowencodedslash? allowencodedbackslash? allowencodednullcharacter? allowencodedsemicolon?
@@ -69,7 +70,7 @@ ipallowlist ipwhitelist inflightreq.sourcecriterion ratelimit.sourcecriterion: i
     ipstrategy.excludedips, ipstrategy.ipv6subnet#
 inflightreq.sourcecriterion ratelimit.sourcecriterion: requestheadername requesthost?
 passtlsclientcert: pem? info.notafter? info.notbefore? info.sans? info.serialnumber?
-    info.subject.organizationalunit?
+    info.subject.organizationalunit? passcertificate?
 passtlsclientcert.info.subject passtlsclientcert.info.issuer: country? province? locality? organization?
     commonname? serialnumber? domaincomponent?
 ratelimit: average# period~ burst#
@@ -79,6 +80,8 @@ redirectregex: regex replacement permanent?
 redirectscheme: scheme port permanent?
 retry: attempts# timeout~ initialinterval~ maxrequestbodybytes# status, disableretryonnetworkerror?
     retrynonidempotentmethod?
+tap.request tap.response: service path timeout~ rejectonrecorderror? recordbody? maxrecordbodysize#
+tap.response: requestheaders,
 """
 _TEXT = r"[^\x7f-\x9f\u2028\u2029\ufeff\ufffe\uffff║]*"
 """Traefik reads the configuration as YAML, and marks lists with the last of these characters."""
@@ -95,6 +98,16 @@ _TYPES = {
 }
 _PART = re.compile(r"([\w@:+-]{1,200})(?:\[(\d{1,3})\])?", re.ASCII)
 _MAX_DEPTH = 16
+_OBJECT_DEPTH = 3
+"""The parts of a path that identify a router, service or middleware: protocol, kind and name."""
+
+
+class NewOption(UserError):
+    """A label has an option that a later Traefik may know. ``path`` ends with its first unknown part."""
+
+    def __init__(self, key: str, path: Path) -> None:
+        super().__init__(f"{key[:200]!r} is not an option of Traefik 3.8")
+        self.path = path
 
 
 @cache
@@ -114,8 +127,20 @@ def _tree() -> dict[str, Any]:
     return tree
 
 
+@cache
+def _first_words() -> set[str]:
+    """The first parts of the options of all objects, by which a misplaced option is recognized."""
+    return {word for kinds in _tree().values() for objects in kinds.values() for word in objects["*"]}
+
+
+def _may_be_new(word: str, node: dict[str, Any], depth: int) -> bool:
+    """Whether a word that ``node`` lacks is neither misspelt nor misplaced."""
+    known = _first_words() if depth == _OBJECT_DEPTH else node.keys() - {"", "[]"}
+    return depth >= _OBJECT_DEPTH and bool(known) and not difflib.get_close_matches(word, known, 1, 0.8)
+
+
 def parse_label(key: str, value: str) -> tuple[Path, str | list[str]]:
-    """The place of a label in the configuration, and its value there. Raises UserError."""
+    """The place of a label in the configuration, and its value there. Raises NewOption and UserError."""
     unknown = UserError(f"{key[:200]!r} is not an option of Traefik")
     node, path = _tree(), list[str | int]()
     for part in key.split(".", _MAX_DEPTH)[1:]:
@@ -126,6 +151,8 @@ def parse_label(key: str, value: str) -> tuple[Path, str | list[str]]:
             node = {"**": {}, "": ""}
         else:
             name = name if "*" in node else name.lower()
+            if "*" not in node and name not in node:
+                raise NewOption(key, (*path, name)) if _may_be_new(name, node, len(path)) else unknown
             node = node.get("*") or node.get(name, {})
             node = node.get("[]", {}) if index else node
         path += [name, int(index)] if index else [name]

@@ -128,8 +128,10 @@ def test_a_container_that_is_turned_off() -> None:
         ("http.services.blog.loadbalancer.healthcheck.interval", "1 min"),
         ("http.middlewares.m.basicauth", "true"),
         ("udp.routers.blog.rule", "x"),
+        ("http.routers.blog.middleware", "login"),
+        ("http.routers.blog.basicauth.users", "a:b"),
     ],
-    ids=range(11),
+    ids=range(13),
 )
 def test_a_container_with_a_label_that_traefik_refuses_is_left_out(key: str, value: str) -> None:
     right = container(http_routers_shop_rule="x")
@@ -225,6 +227,45 @@ def test_labels_that_traefik_skips_leave_the_site_and_are_explained() -> None:
         "traefik.http.serverstransports.lax.insecureskipverify is read only from files",
         "the router blog has no rule",
     ]
+
+
+def test_the_options_of_traefik_3_8() -> None:
+    found = site({"http.routers.shop.respondingTimeouts.readTimeout": "600s"})
+    assert found["http"]["routers"]["shop"]["respondingtimeouts"] == {"readtimeout": "600s"}
+    tap = {"http.middlewares.audit.tap.request.service": "log@docker"}
+    found = site(tap | {"http.services.log.loadbalancer.server.port": "81"})
+    assert found["http"]["middlewares"] == {"audit": {"tap": {"request": {"service": "log"}}}}
+
+
+@pytest.mark.parametrize(
+    "key",
+    [
+        "http.routers.shop.earlyhints.enabled",
+        "http.services.shop.loadbalancer.warmup",
+        "http.middlewares.zip.compress.level",
+    ],
+)
+def test_a_later_option_leaves_the_site_and_is_reported(key: str) -> None:
+    known = {"http.middlewares.zip.compress": "true"}
+    assert site(known | {key: "1"}) == site(known)
+    assert without_effect(container(**known, **{key: "1"}).labels) == [
+        f"'traefik.{key}' is not an option of Traefik 3.8"
+    ]
+
+
+@pytest.mark.parametrize(
+    "guard",
+    [
+        {"http.middlewares.guard.oidc.issuer": "https://login.example.org"},
+        {"http.middlewares.guard.basicauth.users": "a:b", "http.middlewares.GUARD.basicauth.groups": "staff"},
+    ],
+)
+def test_a_middleware_with_a_later_restriction_refuses_everybody(guard: dict[str, str]) -> None:
+    admin = {"http.routers.admin.rule": "y", "http.routers.admin.middlewares": "guard"}
+    found = site(admin | guard)["http"]
+    assert found["middlewares"] == {"guard": {"ipallowlist": {"sourcerange": ["255.255.255.255/32"]}}}
+    assert found["routers"] == site(admin)["http"]["routers"]
+    assert "guard refuses all clients" in without_effect(container(**guard).labels)[0]
 
 
 def test_names_that_differ_only_in_case_are_one_object() -> None:
