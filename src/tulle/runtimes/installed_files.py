@@ -95,7 +95,7 @@ class InstalledFiles:
             Problem(
                 Code.SETTING_IGNORED, f"the option {option} of the Podman network {name} is ignored", advice
             )
-            for name, option, advice in self._podman.ignored
+            for name, option, advice in self._podman.ignored()
         ]
         return outdated + [
             Problem(

@@ -50,8 +50,6 @@ class PodmanFiles:
         """The isolated networks that Podman has, by their names there."""
         self.unreadable: dict[Path, str] = {}
         """The files that the last update left as they are, each with the reason."""
-        self.ignored: list[tuple[str, str, str]] = []
-        """The options in these files that have no effect: the network, the option, and what to do instead."""
         self._calls_plugins_cache: dict[tuple[Path, float], bool] = {}
         """Whether netavark calls plugins, by its path and modification time."""
 
@@ -104,6 +102,19 @@ class PodmanFiles:
             if description.get("driver") == "tulle":
                 self._files.change(path, None)
 
+    def ignored(self) -> list[tuple[str, str, str]]:
+        """The options in tulle's definitions that have no effect: the network, the option, and the remedy.
+
+        Reads the files, because ``podman network update`` rewrites one without changing its directory.
+        """
+        described = read_networks([self._files.root / NETWORKS], "json").described
+        return [
+            (path.stem, *each)
+            for path, description in sorted(described.items())
+            if description.get("driver") == "tulle"
+            for each in changed_settings(description)
+        ]
+
     def removed_by_user(self) -> list[Network]:
         """The isolated networks that a user has removed since the last update."""
         removed = [name for name in self.offered if not self._files.exists(f"{NETWORKS}/{name}.json")]
@@ -123,7 +134,6 @@ class PodmanFiles:
         installed = {path.stem: description for path, description in described.items()}
         others = {"podman", *(name for name in installed if installed[name].get("driver") != "tulle")}
         ours = installed.keys() - others
-        self.ignored = [(name, *each) for name in sorted(ours) for each in changed_settings(installed[name])]
         wanted = names_here(networks, self._shared, others, ours)
         for name in ours - {self._shared, *wanted}:
             self._files.change(directory / f"{name}.json", None)
