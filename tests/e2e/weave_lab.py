@@ -6,8 +6,8 @@ from contextlib import contextmanager
 from ipaddress import IPv4Address
 
 import pytest
-from weave_peer import WeavePeer
 
+from e2e.weave_peer import WeavePeer
 from lab import Host
 
 THEIR_CONTAINER = IPv4Address("10.47.0.99")

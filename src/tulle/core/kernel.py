@@ -21,7 +21,7 @@ from ipaddress import IPv4Network, IPv6Network
 from tulle.core.routed_networks import RoutedNetworks
 from tulle.datapath.relay_tables import RelayTables
 from tulle.datapath.sleeve.commands import UdpAddress
-from tulle.datapath.tables import Tables, TransportKind
+from tulle.datapath.tables import ShortId, Tables, TransportKind
 from tulle.datapath.wireguard import CorrectEndpoint, WireguardPeer, is_inside
 from tulle.errors import UserError
 from tulle.host.bpf.layout import Counter
@@ -272,8 +272,13 @@ class Kernel:
         if self.relay_rules is not None:
             self.relay_rules.use(tables)
 
-    def use_tables(self, tables: Tables) -> None:
-        """Set the forwarding tables, and accept tunnelled frames from their neighbours only."""
+    def use_tables(self, tables: Tables, moved: Mapping[ShortId, ShortId] | None = None) -> None:
+        """Set the forwarding tables, and accept tunnelled frames from their neighbours only.
+
+        ``moved``: see ``UseTables``.
+        """
+        if moved:
+            self.path.move_peers(moved)
         if self._held_tables is not None:
             self._held_tables = tables
             return

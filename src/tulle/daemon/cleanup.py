@@ -14,6 +14,7 @@ from pathlib import Path
 
 from tulle.config.options import LaunchOptions
 from tulle.core.containers.files import ContainerFiles
+from tulle.daemon.state.clones import CLONE_FILE
 from tulle.daemon.state.cut_off import CutOffContainers
 from tulle.daemon.state.identity import saved_bridge
 from tulle.features.membership.members import FILE as PASSWORD_FILE
@@ -79,6 +80,7 @@ def remove_state(options: LaunchOptions) -> None:
         shutil.rmtree(options.wait_directory)
     for file in (*(STATE_FILE + suffix for suffix in ("", "-wal", "-shm")), HOST_KEY_FILE, PASSWORD_FILE):
         Path(options.state_dir, file).unlink(missing_ok=True)
+    Path(options.state_dir, CLONE_FILE).unlink(missing_ok=True)
     TraefikFiles(options.state_dir).remove()
     if (files := installed_files(options.plugin_name, options.socket)) is not None:
         files.remove()

@@ -28,6 +28,7 @@ class MeshConfig:
     - ``known_peers``: the addresses of the previous run's links, which are restored.
     - ``address_book``: the addresses of all hosts from the previous run.
     - ``host_key``: the public key of this host, empty if it has none.
+    - ``moves``: how often this host's state was started on another machine, for the handshake.
     - ``cluster_options``: the options that a joining host needs too, as JSON for the handshake; may be empty.
     - ``version``: the version of tulle, for the handshake.
     """
@@ -48,6 +49,7 @@ class MeshConfig:
     full_mesh_limit: int = FULL_MESH_LIMIT
     address_book: Mapping[PeerName, HostAddresses] = field(default_factory=dict)
     max_link_timer: float = math.inf
+    moves: int = 0
     version: str = OLDEST_PEER_NAME
 
     def trusts(self, ip: str) -> bool:

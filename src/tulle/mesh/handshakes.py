@@ -7,11 +7,13 @@ ends.
 
 from collections.abc import Callable, Mapping, Sequence
 
+from tulle.errors import BadMessage, WeaveNetRefused
 from tulle.instant import Instant
 from tulle.mesh.link_lifecycle import LinkLifecycle, LinkParts
 from tulle.mesh.links.connection import Link
 from tulle.mesh.links.handshake import (
     CHANNELS,
+    CLONE,
     FROM,
     PREFERENCE,
     QUERY,
@@ -28,7 +30,7 @@ from tulle.mesh.links.handshake import (
 )
 from tulle.mesh.links.problems import RENAME, ProblemKind
 from tulle.mesh.links.required_settings import RequiredSetting, as_features, check_settings
-from tulle.mesh.mesh_events import Address, CloseLink, LinkId, Log
+from tulle.mesh.mesh_events import Address, CloseLink, IsClone, LinkId, Log
 from tulle.mesh.peer_addresses import without_zone
 from tulle.mesh.peername import PeerName, format_name
 from tulle.mesh.views import DialFailure
@@ -75,12 +77,15 @@ class Handshakes:
         else:
             self._lifecycle.add(link, self._accept(link, received, now).name, now)
 
-    def unreadable(self, link: Link, reason: str, now: Instant) -> None:
+    def unreadable(self, link: Link, error: BadMessage, now: Instant) -> None:
         """Invalid data has arrived instead of a hello, which usually means different passwords."""
+        reason, address = str(error), link.remote[0]
         if (dial_target := self._connector.target_of(link)) is not None:
             dial_target.handshake_error = reason
         if not link.outbound:
-            self._problems.note(ProblemKind.UNAUTHENTICATED, f"{link.remote[0]}: {reason}", now.mono)
+            self._problems.note(ProblemKind.UNAUTHENTICATED, f"{address}: {reason}", now.mono)
+            if isinstance(error, WeaveNetRefused):
+                self._problems.note(ProblemKind.WEAVE_NET, f"{address}: {reason}", now.mono, address)
         self._abort(link, reason, now, DialFailure.REJECTED)
 
     def refuse(self, link: Link, refusal: Unacceptable, now: Instant) -> None:
@@ -92,17 +97,28 @@ class Handshakes:
                 dial_target.give_up(str(refusal), refusal.failure)
 
     def refuse_same_name(self, old: Link, duplicate: Link, now: Instant) -> None:
-        """Both processes are alive, so two hosts have the same peer ID. The first host keeps its link."""
+        """Both processes are alive, so two hosts have the same peer ID.
+
+        The host whose state has moved more often is the clone. In a tie, the first host keeps its link.
+        """
         assert duplicate.peer is not None
+        assert old.hello is not None
+        assert duplicate.hello is not None
         text = _same_name_text(_host_of(old), _host_of(duplicate), duplicate.peer)
         if self._problems.note(
             ProblemKind.NAMES, text, now.mono, _host_of(old), _host_of(duplicate), shared_id=duplicate.peer
         ):
             self._emit(Log("warning", text))
-        dial_target = self._connector.target_of(duplicate)
-        self.refuse(duplicate, Unacceptable(text), now)
+        loser = old if old.hello.moves > duplicate.hello.moves else duplicate
+        dial_target = self._connector.target_of(loser)
+        self.refuse(loser, Unacceptable(text if old.hello.moves == duplicate.hello.moves else CLONE), now)
         if dial_target is not None:
             dial_target.peer = None
+
+    def found_clone(self, witness: str) -> None:
+        """The host at this address is this host's original, or has seen both. An original never stops."""
+        if self._config.moves:
+            self._emit(IsClone(witness))
 
     def _other_end_if_to_self(self, link: Link) -> list[Link]:
         """The other end of a connection to ourselves, found by the connection id that we gave it."""
@@ -126,6 +142,8 @@ class Handshakes:
         if theirs.name == self._config.name and theirs.uid != self._config.uid:  # another host has our ID
             text = _same_name_text("this host", _host_of(link), theirs.name)
             self._problems.note(ProblemKind.NAMES, text, now.mono, _host_of(link), shared_id=theirs.name)
+            if theirs.moves < self._config.moves:
+                self.found_clone(link.remote[0])
         if dial_target is not None and dial_target.link is link:
             dial_target.peer = theirs.name
         check_identity(self._config, theirs)
@@ -142,6 +160,7 @@ class Handshakes:
         link.both_trusted = theirs.trusted and self._config.trusts(link.remote[0])
         self._check_expected(link, theirs)
         self._problems.accepted(_host_of(link), theirs.name)
+        self._problems.accepted(link.remote[0], theirs.name)
         return theirs
 
     def _check_compatible(self, link: Link, theirs: PeerHello, received: Features, now: Instant) -> None:

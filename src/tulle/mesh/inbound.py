@@ -14,7 +14,7 @@ from tulle.mesh.gossip.router import GossipRouter
 from tulle.mesh.handshakes import Handshakes
 from tulle.mesh.link_lifecycle import LinkLifecycle, LinkParts
 from tulle.mesh.links.connection import Link
-from tulle.mesh.links.handshake import Unacceptable, shown
+from tulle.mesh.links.handshake import CLONE, Unacceptable, shown
 from tulle.mesh.links.inbound_budget import InboundBudget
 from tulle.mesh.links.problems import ProblemKind
 from tulle.mesh.liveness import Liveness
@@ -69,7 +69,7 @@ class Inbound:
             arrived = link.receive(data, now)
         except BadMessage as error:
             if link.hello is None:
-                self._handshakes.unreadable(link, str(error), now)
+                self._handshakes.unreadable(link, error, now)
             else:
                 self._lifecycle.close(link, str(error), now, DialFailure.REJECTED)
             return Content.OTHER
@@ -78,6 +78,8 @@ class Inbound:
             for duplicate in self._links.duplicates(link.peer):
                 if duplicate.name_conflict:
                     self._handshakes.refuse_same_name(link, duplicate, now)
+                if link.id not in self._links.all:  # it was a clone's
+                    return Content.OTHER
         self._topology_updates.link_heard(link)
         self._process(link, arrived, now)
         channels = [item.channel for item in arrived if isinstance(item, GossipMessage | BroadcastMessage)]
@@ -146,8 +148,10 @@ class Inbound:
         self._emit(CloseLink(link.id, reason))
         if reason == Planned.IDLE:
             self._lifecycle.remove(link, Planned.IDLE, now, DialFailure.SILENT)
-        else:
-            self._lifecycle.remove(link, f"refused by the peer: {reason}", now, DialFailure.REJECTED)
+            return
+        if reason == CLONE:
+            self._handshakes.found_clone(link.remote[0])
+        self._lifecycle.remove(link, f"refused by the peer: {reason}", now, DialFailure.REJECTED)
 
     def _handle_control(self, link: Link, message: Control) -> None:
         if message.transport >= len(link.transports):

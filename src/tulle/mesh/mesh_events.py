@@ -121,6 +121,12 @@ class ShortIdChanged(msgspec.Struct, frozen=True):
     short_id: int
 
 
+class IsClone(msgspec.Struct, frozen=True):
+    """This host's state is a copy, and its original still runs, according to the host at ``witness``."""
+
+    witness: str
+
+
 class HostAddresses(msgspec.Struct, frozen=True):
     """A host's entry in the address book, the latest addresses first.
 
@@ -157,6 +163,7 @@ MeshEvent = (
     | TopologyChanged
     | PeersGone
     | ShortIdChanged
+    | IsClone
     | KnownPeersChanged
     | AddressBookChanged
     | Log

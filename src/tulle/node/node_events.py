@@ -8,11 +8,11 @@ import msgspec
 from tulle.datapath.multicast.pruning import GroupTables
 from tulle.datapath.relay_tables import RelayTables
 from tulle.datapath.sleeve.commands import SleeveCommand
-from tulle.datapath.tables import Tables
+from tulle.datapath.tables import ShortId, Tables
 from tulle.datapath.wireguard import CorrectEndpoint, WireguardPeer
 from tulle.events import Log
 from tulle.ipam.allocator_events import Done, Failed
-from tulle.mesh.mesh_events import CloseLink, Dial, Resolve, Writable
+from tulle.mesh.mesh_events import CloseLink, Dial, IsClone, Resolve, Writable
 from tulle.networks.host_advertisements import AddressBlock
 from tulle.node.rpc_channel import RpcRequest
 
@@ -30,9 +30,13 @@ class RunSleeveCommand(msgspec.Struct, frozen=True):
 
 
 class UseTables(msgspec.Struct, frozen=True):
-    """Forward frames by these tables, and accept tunnelled frames only from the addresses in them."""
+    """Forward frames by these tables, and accept tunnelled frames only from the addresses in them.
+
+    ``moved``: the new short id for the MAC addresses of each old one (``short_id_moves``).
+    """
 
     tables: Tables
+    moved: Mapping[ShortId, ShortId] = {}
 
 
 class RefuseSenders(msgspec.Struct, frozen=True):
@@ -143,5 +147,6 @@ NodeEvent = (
     | ForgetPathMtus
     | HostsBack
     | HostsChanged
+    | IsClone
     | Log
 )

@@ -27,6 +27,7 @@ from tulle.node.multicast import Multicast
 from tulle.node.node_events import NodeEvent, UseGroups, UseTables
 from tulle.node.outage_tracker import OutageTracker
 from tulle.node.parts import Parts
+from tulle.node.short_id_moves import ShortIdMoves
 from tulle.node.transports import Transports
 
 MIN_TABLES_INTERVAL = 0.1
@@ -58,6 +59,7 @@ class Routing:
         self._transports = transports
         self._direct_paths = direct_paths
         self._events = events
+        self._moves = ShortIdMoves()
         self.multicast = Multicast(parts.mesh)
         self.former_neighbours = Kept[Hop](NOTICE)
         """The hops of links that have just closed, perhaps only because a daemon has exited. They are kept
@@ -150,4 +152,4 @@ class Routing:
         self._direct_paths.keep(without_daemon | self._mesh.routes.unicast_all.keys(), now)
         if tables is not self._installed_tables:
             self._installed_tables = tables
-            self._events.append(UseTables(tables))
+            self._events.append(UseTables(tables, self._moves.update(view.short_ids, tables)))

@@ -46,8 +46,8 @@ class Code(Enum):
     STATE_MOVED = (
         Severity.INFO,
         "The state was written on another machine: it was restored, moved or cloned.",
-        "After a restore or a move, do nothing: the note ends at the daemon's next start. On a clone of a"
-        f" host that still exists, {REJOIN}.",
+        "After a restore or a move, do nothing: the note ends at the daemon's next start. A clone stops as"
+        f" soon as its original runs too. On a clone, {REJOIN}.",
     )
     SERVICE_DISABLED = (
         Severity.INFO,
@@ -219,6 +219,12 @@ class Code(Enum):
         Severity.ERROR,
         "This host and another host reach each other, but one of them refuses the connection.",
         "`tulle status connections` shows why, for example a different password.",
+    )
+    WEAVE_PEER_REFUSED = (
+        Severity.WARNING,
+        "A Weave Net peer keeps connecting, but has another password, or this host refuses its handshake.",
+        "If the peer belongs to this cluster, give it the password, and run `tulle set --weave-net-peers"
+        " allow` here. Otherwise let that peer forget this host.",
     )
     GOSSIP_STALLED = (
         Severity.ERROR,

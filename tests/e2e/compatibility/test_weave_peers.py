@@ -4,10 +4,12 @@ import socket
 from ipaddress import IPv4Network
 
 import pytest
-from weave_peer import WeavePeer
 
 from e2e.weave_lab import THEIR_CONTAINER, answer_query, dialled, heard, weave_peer
+from e2e.weave_peer import WeavePeer
 from lab import Container, Host, Lab, Mode, wait_until
+from testlib.problem_codes import provoked
+from tulle.problems import Code
 
 pytestmark = pytest.mark.mode(Mode.BARE)  # as with `weave launch`
 
@@ -48,6 +50,22 @@ def test_a_weave_net_peer_joins_the_cluster(lab: Lab, password: str, mtu: int) -
     with weave_peer(theirs, password) as again:
         dialled(again, theirs, ours)
         assert again.pings(address.ip, 3), "a peer that comes back is as good as new"
+
+
+def test_frames_follow_a_restarted_router_to_its_new_short_id(lab: Lab) -> None:
+    """The router's container sends nothing by itself, and ours has its MAC address already."""
+    ours, theirs = lab.make_hosts(2)
+    ours.launch("--ipalloc-init", "consensus=1", "--password", PASSWORD, *MIGRATING)
+    box = ours.container("box")
+    ours.attach(box)
+    for short_id in (101, 202):
+        with weave_peer(theirs, PASSWORD) as peer:
+            peer.short_id = short_id
+            mac = peer.container.mac.hex(":")
+            box.run("ip", "neighbour", "replace", str(THEIR_CONTAINER), "lladdr", mac, "dev", "tulle0")
+            dialled(peer, theirs, ours)
+            wait_until(lambda: box.pings(THEIR_CONTAINER), 20, f"it answers with the short id {short_id}")
+        wait_until(lambda: "established" not in connection(ours), what="the router has stopped")
 
 
 def everybody_is_heard_once(peer: WeavePeer, box: Container, far: Container, network: IPv4Network) -> None:
@@ -113,6 +131,12 @@ def test_a_new_cluster_refuses_weave_nets_handshake(lab: Lab) -> None:
         with weave_peer(theirs, password) as peer, pytest.raises(ConnectionError):
             dialled(peer, theirs, host)
         assert "`tulle set --weave-net-peers allow`" in str(host.report()["Router"]["Refused"])
+
+    assert str(Code.WEAVE_PEER_REFUSED) not in str(first.report()["Problems"])
+    for _ in range(2):
+        with weave_peer(theirs, password) as peer, pytest.raises(ConnectionError):
+            dialled(peer, theirs, first)
+    assert str(theirs.address) in provoked(Code.WEAVE_PEER_REFUSED, first.report())
 
     first.tulle("daemon", "stop")
     first.launch(*MIGRATING)

@@ -29,7 +29,7 @@ from tulle.host.state.store import Change
 from tulle.host.vxlan.multicast_snooping import Joined
 from tulle.instant import Instant
 from tulle.ipam.allocator_events import Done, Failed
-from tulle.mesh.mesh_events import Address, CloseLink, Dial, LinkId, Resolve, Writable
+from tulle.mesh.mesh_events import Address, CloseLink, Dial, IsClone, LinkId, Resolve, Writable
 from tulle.mesh.views import DialFailure
 from tulle.node.node import Node
 from tulle.node.node_events import (
@@ -62,6 +62,7 @@ Announced = TypeVar(
     ContainersChanged,
     Fence,
     HostsChanged,
+    IsClone,
     NetworksChanged,
     NewPassword,
     ProjectsChanged,
@@ -111,7 +112,7 @@ class NodeRunner:
             Resolve: lambda event: self.spawn(self._resolve(event.host)),
             Frame: lambda event: kernel.path.tap.write(event.data),
             RunSleeveCommand: lambda event: kernel.sleeve.do(event.order),
-            UseTables: lambda event: kernel.use_tables(event.tables),
+            UseTables: lambda event: kernel.use_tables(event.tables, event.moved),
             RefuseSenders: lambda event: kernel.refuse_senders(event.addresses),
             UseGroups: lambda event: kernel.path.groups.apply(event.tables),
             UseWireguard: lambda event: kernel.use_wireguard(event.peers, event.members),

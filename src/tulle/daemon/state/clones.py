@@ -1,22 +1,54 @@
-"""Gives an ephemeral host a new identity if its state file was written on another machine.
+"""Keeps a machine with a copy of another host's state from taking that host's place.
 
-Such state comes from an image that was taken after ``join``. Its clones would share one lease, and allocate
-the same addresses. A permanent host keeps its identity, because that is how its backup is restored on another
-machine.
+An ephemeral host gets a new identity if its state file was written on another machine. Such state comes from
+an image that was taken after ``join``. Its clones would share one lease, and allocate the same addresses.
+
+A permanent host keeps its identity, because that is how its backup is restored on another machine. If the
+mesh finds that the original runs too, the clone writes ``CLONE_FILE``, stops, and does not start again.
 """
 
+import asyncio
 import logging
 from pathlib import Path
 from random import Random
 
+from tulle import remedies
 from tulle.config.options import LaunchOptions
 from tulle.core.record_kinds import CORE_KINDS
 from tulle.daemon.state.identity import machine_record, made_elsewhere, name_record, random_name, this_machine
+from tulle.errors import NoCredentials
 from tulle.events import Save
+from tulle.host.state import safeguards
 from tulle.host.state.host_key_file import remove_key
 from tulle.host.state.store import Record, Store
+from tulle.host.vxlan.device import remove_device
+from tulle.host.wireguard.device import remove_wireguard
+from tulle.kubernetes_remedies import RESET_NODE
+from tulle.mesh.peername import PeerName, format_name
 
 log = logging.getLogger(__name__)
+
+CLONE_FILE = "clone"
+"""In the state directory. It has the peer ID that belongs to the original."""
+
+
+def record_clone(options: LaunchOptions, name: PeerName) -> None:
+    """Raises OSError."""
+    safeguards.write(Path(options.state_dir, CLONE_FILE), f"{format_name(name)}\n".encode())
+
+
+async def refuse_clone(options: LaunchOptions, name: PeerName) -> None:
+    """Raise NoCredentials on a known clone, and remove its tunnels, which have the original's key."""
+    file = Path(options.state_dir, CLONE_FILE)
+    if safeguards.read(file).strip() != format_name(name).encode():
+        return
+    await remove_device(options.bridge)
+    await asyncio.to_thread(remove_wireguard, options.bridge)
+    raise NoCredentials(
+        f"this machine is a copy of the host {format_name(name)}, which still runs; to make it a new host,"
+        f" {RESET_NODE if options.kubernetes else remedies.REJOIN}. If it replaces that host, turn that host"
+        f" off, remove the file {file} here, and start tulle again"
+    )
 
 
 def renew_if_cloned(options: LaunchOptions, store: Store, records: list[Record], rng: Random) -> list[Record]:

@@ -1,7 +1,7 @@
 """The identity of this daemon, and its records in the state file: peer ID, UID, machine, bridge."""
 
 import random
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from hashlib import blake2b
 from pathlib import Path
 
@@ -14,16 +14,21 @@ from tulle.mesh.peername import PeerName, format_name, parse_name
 from tulle.node.records import saved_values
 
 _KIND, _PEER_ID, _MACHINE, _BRIDGE = "daemon", "name", "machine", "bridge"  # a record kind and its keys
+_MOVES = "moves"
 _MACHINE_FILES = (Path("/etc/machine-id"), Path("/sys/class/dmi/id/product_uuid"))
 _LOCALLY_ADMINISTERED, _MULTICAST = 0x02 << 40, 0x01 << 40
 
 
 class Identity(msgspec.Struct, frozen=True):
-    """Who this host is in its cluster. ``members`` is None in a cluster without a password."""
+    """Who this host is in its cluster. ``members`` is None in a cluster without a password.
+
+    ``moves``: how often its state was started on another machine.
+    """
 
     name: PeerName
     host_key: HostKey
     members: MembersChannel | None
+    moves: int = 0
 
 
 def saved_name(records: Iterable[tuple[str, str, bytes]]) -> PeerName | None:
@@ -75,6 +80,15 @@ def made_elsewhere(records: Iterable[tuple[str, str, bytes]], machine: bytes) ->
     """Whether another machine wrote these records."""
     machines = list(saved_values(records, _KIND, _MACHINE))
     return any(machines) and bool(machine) and machine not in machines
+
+
+def count_moves(records: Sequence[Record], machine: bytes) -> int:
+    """How often these records were started on another machine, including this start."""
+    return int(next(saved_values(records, _KIND, _MOVES), b"0")) + made_elsewhere(records, machine)
+
+
+def moves_record(moves: int) -> Record:
+    return Record(_KIND, _MOVES, str(moves).encode())
 
 
 def new_uid(rng: random.Random) -> int:

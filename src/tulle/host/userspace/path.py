@@ -6,7 +6,7 @@ the daemon, which sends them by the sleeve. This is slower, and works only while
 
 import asyncio
 import time
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from ipaddress import IPv4Address
 
 from tulle.datapath.multicast.pruning import GroupTables
@@ -86,6 +86,10 @@ class UserSpacePath:
         """Remove all MAC addresses of these peers; returns their number."""
         gone = frozenset(peers)
         return self._switch.forget(lambda _, peer: peer in gone)
+
+    def move_peers(self, moved: Mapping[ShortId, ShortId]) -> None:
+        """Give the MAC addresses of each old short id the new short id."""
+        self._switch.move(moved)
 
     def forget_macs(self, macs: Iterable[bytes]) -> int:
         """Remove these MAC addresses; returns how many were known."""

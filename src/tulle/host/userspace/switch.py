@@ -12,7 +12,7 @@ our parent in it, and copy them to our children.
 
 import time
 from collections import Counter as Counts
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Callable, Collection, Iterator, Mapping
 from typing import NamedTuple
 
 import msgspec
@@ -120,6 +120,11 @@ class Switch:
         for mac in gone:
             del self._macs[mac]
         return len(gone)
+
+    def move(self, moved: Mapping[ShortId, ShortId]) -> None:
+        for mac, entry in self._macs.items():
+            if entry.peer is not None and entry.peer in moved:
+                self._macs[mac] = entry._replace(peer=moved[entry.peer])
 
     def traffic(self, peer: ShortId) -> Traffic:
         return self._traffic.get(peer, Traffic())

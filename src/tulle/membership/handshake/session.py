@@ -11,7 +11,7 @@ other end, so it sends nothing to hosts that do not know the password.
 
 from collections.abc import Callable, Mapping
 
-from tulle.errors import BadMessage
+from tulle.errors import BadMessage, WeaveNetRefused
 from tulle.membership.handshake.handshake import Handshake, Refused
 from tulle.membership.handshake.handshake_interface import Membership
 from tulle.mesh.links.handshake import QUERY
@@ -81,6 +81,7 @@ class HostKeySession:
         allows_weave_net: bool = True,
     ) -> None:
         self._allows_weave_net = allows_weave_net
+        self._is_weave_net = False  # tulle uses Weave Net's handshake only without a password
         self._outbound = outbound
         self._features = features
         self._name = name or parse_name(features["Name"])
@@ -125,6 +126,14 @@ class HostKeySession:
 
     def receive(self, data: bytes) -> list[Features | Message]:
         """See ``Session``. An invalid message also discards earlier ones in the same data."""
+        try:
+            return self._receive(data)
+        except BadMessage as error:
+            if self._is_weave_net:
+                raise WeaveNetRefused(str(error)) from None
+            raise
+
+    def _receive(self, data: bytes) -> list[Features | Message]:
         if self._stream is not None:
             return self._receive_messages(data)
         self._received += data
@@ -155,7 +164,8 @@ class HostKeySession:
         is_other_protocol = not weave.PREFIX.startswith(start[: len(weave.PREFIX)])
         is_older = len(start) > _HIGHEST and start[_HIGHEST] < VERSION
         has_no_password = len(start) > _FLAG and start[_FLAG] != 1
-        if is_older and not (self._allows_weave_net or is_other_protocol or has_no_password):
+        self._is_weave_net = is_older and not (is_other_protocol or has_no_password)
+        if self._is_weave_net and not self._allows_weave_net:
             # Until then, it may be a host without a password, which gets another error.
             if len(start) > _FLAG:
                 raise BadMessage(WEAVE_NET_REFUSED)

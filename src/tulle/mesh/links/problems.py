@@ -19,6 +19,9 @@ RESTART_SECONDS = 30.0
 MAX_REMEMBERED = 32
 """The limit for each kind of problem."""
 
+MIN_REFUSALS = 3
+"""A Weave Net router retries after some seconds, and a scanner does not."""
+
 RENAME = (
     f"if one machine is a copy of the other, leave the original alone; on the copy, {remedies.REJOIN}."
     " If neither is, start one of them with another --name"
@@ -32,18 +35,21 @@ class ProblemKind(Enum):
     or the peer is too old.
 
     ``UNAUTHENTICATED``: machines that cannot join, for example with another password. Any host can cause
-    these, so they are limited separately.
+    these, so they are limited separately. ``WEAVE_NET``: those of them that are Weave Net peers, and have
+    been refused ``MIN_REFUSALS`` times.
     """
 
     NAMES = auto()
     TERMS = auto()
     UNAUTHENTICATED = auto()
+    WEAVE_NET = auto()
 
 
 class _Sighting(NamedTuple):
     mono: float
     hosts: tuple[str, ...] = ()
     shared_id: PeerName | None = None
+    times: int = 0
 
 
 class Problems:
@@ -62,12 +68,13 @@ class Problems:
         ``hosts`` are the hosts that it concerns, and ``shared_id`` is the duplicate peer ID, if that is the
         problem. It ends when one of these hosts passes a handshake (``accepted``) with another peer ID.
         """
-        last_seen = self._seen.pop((about, text), _Sighting(-MEMORY_SECONDS)).mono
-        self._seen[about, text] = _Sighting(mono, hosts, shared_id)
+        last = self._seen.pop((about, text), _Sighting(-MEMORY_SECONDS))
+        is_new = mono - last.mono >= MEMORY_SECONDS
+        self._seen[about, text] = _Sighting(mono, hosts, shared_id, 1 if is_new else last.times + 1)
         same_kind = [key for key in self._seen if key[0] is about]
         for key in same_kind[:-MAX_REMEMBERED]:
             del self._seen[key]
-        return mono - last_seen >= MEMORY_SECONDS
+        return is_new
 
     def accepted(self, host: str, peer: PeerName) -> None:
         """This host has passed the checks of a handshake."""
@@ -90,6 +97,10 @@ class Problems:
         The general message about another host with our peer ID is left out if a more specific message is
         known.
         """
-        seen = self._seen.items()
-        texts = [text for (kind, text), last in seen if kind is about and mono - last.mono < MEMORY_SECONDS]
+        min_times = MIN_REFUSALS if about is ProblemKind.WEAVE_NET else 1
+        texts = [
+            text
+            for (kind, text), last in self._seen.items()
+            if kind is about and mono - last.mono < MEMORY_SECONDS and last.times >= min_times
+        ]
         return [text for text in texts if not text.startswith(_UNKNOWN_HOST)] or texts
