@@ -23,6 +23,7 @@ import msgspec
 
 from tulle.api.client import Client
 from tulle.config.shared_options import PORT_LIMITS, as_settings
+from tulle.config.weave_names import WEAVE_NAMES, names_for_domain
 from tulle.deploy.checking import has_checks, run_checks
 from tulle.deploy.new_host_problems import new_host_problems
 from tulle.deploy.package import Package
@@ -117,7 +118,10 @@ class Cluster:
         if own := self.address(caller):
             peers = [own, *(target for target in peers if _may_reach(own, target))]
         options = dict(zip(response["options"][::2], response["options"][1::2], strict=True))
-        options |= {flag: text for flag, text in response.get("inherited", {}).items() if flag not in kept}
+        names = names_for_domain(options.get("--dns-domain"))
+        defaults = {f"--{field.replace('_', '-')}": name for field, name in names.items()}
+        defaults |= response.get("inherited", {})
+        options |= {flag: text for flag, text in defaults.items() if flag not in kept}
         return {
             "TULLE_PEERS": " ".join(dict.fromkeys(peers)),
             "TULLE_INVITATION": response["invitation"] or None,
@@ -192,9 +196,9 @@ def _join(
         report_step(line)
     cluster.check()
     report_step("starts, and connects")
-    own_limits = _own_port_limits(shell) if host.has_settings else ()
+    own_flags = _own_flags(shell) if host.has_settings else ()
     with ExitStack() as on_failure:
-        _change_settings(shell, cluster.invite(host.caller, on_failure, own_limits))
+        _change_settings(shell, cluster.invite(host.caller, on_failure, own_flags))
         if cluster.firewall_note:
             report_step(cluster.firewall_note)
         shell.run("/usr/bin/tulle up >/dev/null")
@@ -206,10 +210,11 @@ def _join(
     return f"connected, as {report['Router']['NickName']}"
 
 
-def _own_port_limits(shell: Shell) -> list[str]:
-    """The flags with which the host already limits published ports. The cluster's values may be wider."""
+def _own_flags(shell: Shell) -> list[str]:
+    """The flags that the host keeps: its names, and its limits of published ports, which may be narrower."""
+    fields = (*PORT_LIMITS, *WEAVE_NAMES)
     options = json.loads(shell.run("/usr/bin/tulle set --json"))["options"]
-    return [flag for flag in options if flag.removeprefix("--").replace("-", "_") in PORT_LIMITS]
+    return [flag for flag in options if flag.removeprefix("--").replace("-", "_") in fields]
 
 
 def _change_settings(shell: Shell, settings: Mapping[str, str | None]) -> None:

@@ -103,6 +103,32 @@ def test_unsupported_commands_give_a_one_line_error(
     assert (done.stdout, done.stderr.count("\n")) == ("", 1)
 
 
+def test_a_launch_without_systemd_says_that_it_ends_at_a_reboot(lab: Lab) -> None:
+    host = WeaveHost(lab.host())
+    for flag, is_noted in ("", True), ("--no-restart", False):
+        assert ("nothing starts this daemon at boot" in host.tried(f"launch {flag}").stderr) == is_noted
+        host("stop")
+
+
+def test_a_host_that_joins_the_domain_weave_local_gets_weave_nets_names(lab: Lab) -> None:
+    first, second = lab.make_hosts(2)
+    WeaveHost(first)("launch")
+    second.tulle("join", "--unauthenticated", first.address)
+    box = second.container("box")
+    WeaveHost(second)(f"attach {box.reference}")
+    assert "state UP" in box.run("ip", "link", "show", "ethwe").stdout
+    assert "state UP" in second.run("ip", "link", "show", "weave").stdout
+
+
+@pytest.mark.parametrize("command", ["init", "join --unauthenticated 10.99.0.77"])
+def test_a_host_that_weave_net_uses_is_not_set_up(lab: Lab, command: str) -> None:
+    host = lab.host()
+    host.ip("link add weave type bridge")
+    host.ip("link add vethwe-bridge master weave type veth peer name vethwe-datapath")
+    assert "run Weave Net's `weave reset`" in host.refuses(*command.split()).stderr
+    assert not (host.state / "tulle.db").exists()
+
+
 @pytest.mark.parametrize(
     "options",
     [

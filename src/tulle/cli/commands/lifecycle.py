@@ -9,7 +9,7 @@ from tulle.api.client import Client, NotRunning, Refused
 from tulle.api.unix_http import DEFAULT_SOCKET
 from tulle.cli.daemon_process import wait_until_exited
 from tulle.cli.interruptions import despite_hangup
-from tulle.cli.program_name import TULLE
+from tulle.cli.program_name import TULLE, WEAVE
 from tulle.cli.service import service, service_settings, systemctl
 from tulle.cli.session import (
     DEFAULT_STATE_DIR,
@@ -39,6 +39,8 @@ def stop(session: Session, as_json: bool) -> None:
     """
     client = session.client
     pid = client.pid()
+    if session.personality is WEAVE and service.manages(session) and os.path.lexists(systemctl.AT_BOOT):
+        systemctl.set_enabled(False)  # Docker does not restart Weave Net's stopped router either
     was_starting = pid is None and _stop_starting_service(session)
     if not was_starting:
         with may_be_missing(session, NotRunning):
@@ -77,7 +79,8 @@ def leave(session: Session, force: bool, yes: bool, as_json: bool) -> None:
     is_service = session.socket == DEFAULT_SOCKET or service.manages(session)
     starts_at_boot = is_service and os.path.lexists(systemctl.AT_BOOT)
     # Without a password, the service would fail at each boot.
-    disables_service = starts_at_boot and not service_settings.has_password(except_file=password_file)
+    is_weave = session.personality is WEAVE
+    disables_service = starts_at_boot and (is_weave or not service_settings.has_password(password_file))
     with despite_hangup(), text_output(as_json):
         if disables_service:  # before the request, after which the command may be interrupted
             systemctl.set_enabled(False)
@@ -89,10 +92,14 @@ def leave(session: Session, force: bool, yes: bool, as_json: bool) -> None:
             raise
         if is_service and service_settings.variables().get("TULLE_PASSWORD_FILE") == password_file:
             service_settings.change_settings({"TULLE_PASSWORD_FILE": None})
+        if is_weave and service.manages(session):
+            from tulle.cli.weave.launch_service import forget_launch
+
+            forget_launch()
     service.note_gwbridge()
-    if disables_service:
+    if disables_service and not is_weave:
         note("the service tulle does not start at boot any more; `tulle init` and `tulle join` change that")
-    elif starts_at_boot:
+    elif starts_at_boot and not is_weave:
         note("the service tulle still starts at boot, as a new host; `tulle down` ends that")
     if as_json:
         say_result(modified)

@@ -21,7 +21,7 @@ import click
 
 from tulle.api.client import in_daemon_pod
 from tulle.api.unix_http import DEFAULT_SOCKET
-from tulle.cli.program_name import TULLE
+from tulle.cli.program_name import TULLE, WEAVE
 from tulle.cli.service import service_settings, systemctl
 from tulle.cli.service.service_options import changed_variables, configured_path, current_options
 from tulle.cli.service.service_settings import change_settings
@@ -158,8 +158,8 @@ def adopt_settings(session: Session) -> None:
 
     Every command that reads or removes the daemon's files calls this first. Raises UserError.
     """
-    if os.geteuid() or session.personality is not TULLE or not manages(session):
-        return  # not root, run as `weave`, or meant for another daemon
+    if os.geteuid() or not manages(session):
+        return  # not root, or meant for another daemon
     if session.client.is_running() and not runs_daemon(session):
         return
     variables = service_settings.effective_variables()
@@ -312,6 +312,8 @@ def _own_executable() -> str:
     """The path of this executable. Symbolic links are not resolved, because an upgrade may change their
     target."""
     program = os.path.abspath(sys.argv[0])
+    if os.path.basename(program) == WEAVE.command:  # the units need tulle's commands
+        program = os.path.join(os.path.dirname(os.path.realpath(program)), TULLE.command)
     return str(PACKAGED) if os.path.realpath(program) == str(PACKAGED) else program
 
 

@@ -19,6 +19,8 @@ from tulle.errors import UserError
 Value = str | tuple[str, ...]
 """The value of an option: several for a repeatable option, and "1" or "0" for a switch."""
 
+LAUNCHED = "TULLE_LAUNCHED"
+"""The variable that lists the fields which ``weave launch`` has set, and its next launch replaces."""
 _OPTIONS = "TULLE_OPTIONS"
 _WITH_COMMAS = ("published_ports", "published_addresses")
 """Lists that are one text in the file and in JSON."""
@@ -86,7 +88,13 @@ def changed_variables(
             words += [_BY_FIELD[field].spelling, ""]
     if words != [word for written in before for word in written.words]:
         result[_OPTIONS] = shlex.join(words)
+    if changes.keys() & (launched := launched_fields(variables)):
+        result[LAUNCHED] = ",".join(field for field in launched if field not in changes) or None
     return result
+
+
+def launched_fields(variables: Mapping[str, str]) -> tuple[str, ...]:
+    return split_list(variables.get(LAUNCHED, ""))
 
 
 def _variable(field: str) -> str:

@@ -21,7 +21,7 @@ KNOWN = {
     f"{TULLE.environment}_{name.upper()}"
     for name in (
         *(flag.field for flag in FLAGS),
-        *("peers", "options", "password_file", "socket", "state_dir", "debug", "cidr"),
+        *("peers", "options", "password_file", "socket", "state_dir", "debug", "cidr", "launched"),
     )
 }
 """The variables that have an effect in this file."""

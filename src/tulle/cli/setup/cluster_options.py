@@ -18,6 +18,7 @@ from tulle.cli.session import note
 from tulle.cli.setup.admission import TIMEOUT, check_reachability, not_admitted
 from tulle.config.options import DEFAULT_RANGE, LaunchOptions, is_same, parse_options
 from tulle.config.shared_options import LEARNED, PORT_LIMITS
+from tulle.config.weave_names import WEAVE_DOMAIN, WEAVE_NAMES
 from tulle.errors import BadMessage, UserError
 from tulle.features.membership.cluster_query import Answer, ask
 from tulle.ipam.required_settings import RANGE_FEATURE
@@ -45,11 +46,13 @@ def completed(
     """
     learned = _ask(peers, _port(shared, credentials, settings), credentials, insist=True)
     own = current_options(settings)
-    # A default replaces what a former cluster has left in the settings. But the host keeps its own limits.
+    # A default replaces what a former cluster has left in the settings. But the host keeps its own limits,
+    # and its own domain if the cluster's domain is only assumed, as with a Weave Net peer.
+    kept = (*PORT_LIMITS, "dns_domain") if WEAVE_NAMES.keys() <= learned.keys() else PORT_LIMITS
     needed = {
         field: value
         for field, value in learned.items()
-        if (field not in PORT_LIMITS if field in own else not is_same(field, value, None))
+        if (field not in kept if field in own else not is_same(field, value, None))
     }
     return {**shared, **needed, **_given(shared)}
 
@@ -120,8 +123,14 @@ def _ask(peers: Sequence[str], port: int, credentials: Credentials, insist: bool
 def _options_in(answer: Answer, peer: str) -> dict[str, str]:
     """The cluster's options in a peer's answer. They are checked later, like command-line values."""
     if (announced := answer.options) is None:
-        note(f"note: {peer} runs Weave Net; give --mtu and --dns-domain if its cluster has changed them")
+        note(
+            f"note: {peer} runs Weave Net; give --ipalloc-range, --mtu and --dns-domain if its cluster has"
+            " changed them"
+        )
         allocation_range = answer.features.get(RANGE_FEATURE, str(DEFAULT_RANGE))
-        return {} if allocation_range == str(DEFAULT_RANGE) else {"ipalloc_range": allocation_range}
+        assumed = {**WEAVE_NAMES, "dns_domain": WEAVE_DOMAIN}
+        return assumed | (
+            {} if allocation_range == str(DEFAULT_RANGE) else {"ipalloc_range": allocation_range}
+        )
     defaults = {field: str(getattr(LaunchOptions(), field)) for field in LEARNED}
     return defaults | {field: announced[field] for field in (*LEARNED, *PORT_LIMITS) if field in announced}

@@ -18,11 +18,11 @@ from tulle.cli.service.settings_file import PASSWORD, PEERS, SETTINGS, is_set, l
 from tulle.cli.session import Session, if_needed_option, inform, json_option, say_result, text_output
 from tulle.cli.setup import new_host
 from tulle.cli.setup.running_cluster import require_same_cluster
-from tulle.cli.setup.uplink_mtu import uplink_note
+from tulle.cli.setup.uplink_mtu import lower_mtu
+from tulle.cli.weave.running_router import refuse_beside_weave_net
 from tulle.errors import UserError
 from tulle.host.state import safeguards
 from tulle.host.system.paths import path_exists
-from tulle.mtu import DEFAULT_MTU
 
 
 @click.command()
@@ -47,6 +47,8 @@ def init(
 
     The daemon runs as a service, which also starts at boot. `host add` and `host invite` admit further hosts,
     so nobody needs to know the cluster's random password.
+
+    The default MTU is lowered if this host's uplink needs that, for example to 1370 if it has IPv6.
     """
     session: Session = ctx.obj
     if unauthenticated and password_file is not None:
@@ -62,7 +64,7 @@ def init(
             inform(f"this host is in an {kind} cluster already; nothing has changed")
         else:
             _start(ctx, session, shared, password_file, unauthenticated)
-            _advise(session, shared, unauthenticated)
+            _advise(unauthenticated)
     if as_json:
         say_result(not is_done)
 
@@ -92,6 +94,10 @@ def _start(
         raise UserError(service.lost_state(session.state_dir))
     if service.manages(session):
         _check_settings()
+    refuse_beside_weave_net()
+    variables = service_settings.effective_variables() if service.manages(session) else os.environ
+    if shared["mtu"] is None and "mtu" not in current_options(variables):
+        shared = {**shared, "mtu": lower_mtu()}
     if unauthenticated:
         new_host.require_no_credentials(session)
         new_host.start(ctx, shared, unauthenticated=True)
@@ -100,16 +106,12 @@ def _start(
         new_host.start(ctx, shared, password=chosen)
 
 
-def _advise(session: Session, shared: Mapping[str, str | None], unauthenticated: bool) -> None:
-    variables = service_settings.effective_variables() if service.manages(session) else os.environ
-    options = current_options(variables) | {field: value for field, value in shared.items() if value}
+def _advise(unauthenticated: bool) -> None:
     inform(
         "add hosts with `tulle host add root@HOST`, or run `tulle join --unauthenticated ADDRESS` on them"
         if unauthenticated
         else "only hosts that you add or invite can join: `tulle host add root@HOST`, or `tulle host invite`"
     )
-    if advice := uplink_note(int(str(options.get("mtu", DEFAULT_MTU)))):
-        inform(advice)
 
 
 def _check_settings() -> None:

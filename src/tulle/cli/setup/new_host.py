@@ -17,10 +17,11 @@ import click
 from tulle.cli.interruptions import interruptible
 from tulle.cli.progress import show_step
 from tulle.cli.service import service, service_settings
-from tulle.cli.service.service_options import configured_path
+from tulle.cli.service.service_options import configured_path, current_options
 from tulle.cli.service.settings_file import SETTINGS
 from tulle.cli.session import DEFAULT_STATE_DIR, Session, inform, note, option_words
 from tulle.cli.setup.admission import UNAUTHENTICATED, not_admitted, wait_for_admission
+from tulle.config.weave_names import WEAVE_NAMES, names_for_domain
 from tulle.errors import UserError
 from tulle.host.state import safeguards
 from tulle.host.state.atomic_files import write_private
@@ -47,6 +48,7 @@ def start(
     """Start the service, or else a daemon in the background, and wait until one of the peers admits it."""
     session: Session = ctx.obj
     uses_service = service.manages(session)
+    shared = _with_names(session, shared)
     if uses_service:
         _check_state_dir(session)
         service.check_options(peers, invitation, shared)
@@ -85,6 +87,17 @@ def require_no_credentials(session: Session) -> None:
         raise UserError(service.lost_state(session.state_dir))
     if service.manages(session) and service_settings.has_credentials():
         raise UserError(f"{SETTINGS} has a password or a join token; remove it first")
+
+
+def _with_names(session: Session, shared: Mapping[str, str | None]) -> dict[str, str | None]:
+    """The options with Weave Net's names in its domain. Names that a user has set take precedence."""
+    own = current_options(service_settings.effective_variables() if service.manages(session) else os.environ)
+    options = {**names_for_domain(shared.get("dns_domain") or own.get("dns_domain")), **shared}
+    options = {field: value for field, value in options.items() if field not in WEAVE_NAMES.keys() & own}
+    names = {field: str(options[field]) for field in options.keys() & WEAVE_NAMES.keys()}
+    if names:  # so that a failure removes this bridge
+        session.service_flags = {**(session.service_flags or {}), **names}
+    return options
 
 
 def _note_missing_features() -> None:

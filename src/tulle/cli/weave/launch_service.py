@@ -1,0 +1,142 @@
+"""``weave launch`` under systemd: runs the daemon as the service, which returns at boot like Weave Net's
+router.
+
+The launch's peers, flags and password become settings of the service. As with Weave Net, each launch replaces
+the previous launch, so ``LAUNCHED`` lists the settings that it has made. Those of ``tulle join`` and ``tulle
+set`` stay, unless a flag replaces them.
+"""
+
+import os
+from collections.abc import Mapping
+from typing import Any
+
+from tulle.cli.flags import FLAGS
+from tulle.cli.interruptions import despite_hangup, interruptible
+from tulle.cli.service import service, service_settings, systemctl
+from tulle.cli.service.forgotten_peers import connect_forgotten
+from tulle.cli.service.service_options import (
+    LAUNCHED,
+    Value,
+    changed_variables,
+    current_options,
+    launched_fields,
+    normalized,
+)
+from tulle.cli.service.stored_state import stored_records
+from tulle.cli.session import Session, inform, note
+from tulle.cli.setup.running_cluster import require_same_cluster
+from tulle.config.lists import split_list
+from tulle.config.options import LaunchOptions, is_same
+from tulle.config.weave_names import WEAVE_NAMES
+from tulle.daemon.state.identity import saved_bridge
+
+_FIELDS = {"peers", *(flag.field for flag in FLAGS)}
+_PATHS = ("resolv_conf", "tlscacert", "tlscert", "tlskey")
+"""Flags that may be relative to the script's directory."""
+_EXCLUDED_BY = {
+    "password": ("password_file", "invitation"),
+    "invitation": ("password", "password_file"),
+    "peers": ("resume",),
+    "resume": ("peers",),
+}
+
+
+def launch_service(session: Session, flags: Mapping[str, Any], options: LaunchOptions, at_boot: bool) -> bool:
+    """Start the service, or restart it if the launch changes a setting. Returns whether it did either.
+
+    ``flags``: what the script has given, and ``options`` the same after parsing. Raises UserError.
+    """
+    before, is_running = service_settings.variables(), service.runs_daemon(session)
+    stored = _options(before)
+    wanted = {field: _as_setting(field, flags[field], options) for field in flags.keys() & _FIELDS}
+    if "http_addr" in flags or "proxy_listen" in flags:  # Weave Net needs no option to open these
+        wanted["insecure_listeners"] = "1"
+    if is_running and "password" in wanted and wanted["password"] != stored.get("password"):
+        require_same_cluster(session, {}, password=options.password)
+        del wanted["password"]  # the daemon has it from `tulle join`
+    changes = _changes(stored, launched_fields(before), wanted)
+    if not is_running:
+        changes = {**_first_settings(session, stored), **changes}
+    variables = changed_variables(before, changes)
+    launched = wanted.keys() & {*changes, *launched_fields(before)}
+    variables[LAUNCHED] = ",".join(sorted(launched)) or None
+    if is_running and not changes:
+        if at_boot:
+            systemctl.set_enabled(True)
+        connect_forgotten(session.client, options.peers)
+        inform("weave is running already")
+        return False
+    with despite_hangup(), interruptible():
+        _start(session, before, variables, at_boot or (is_running and systemctl.is_enabled()))
+    connect_forgotten(session.client, options.peers)
+    for warning in session.client.get_json("report")["Warnings"]:
+        note(f"warning: {warning}")
+    inform("weave is running as the service tulle; `tulle logs` shows its log")
+    return True
+
+
+def forget_launch() -> None:
+    """Remove the settings that the last launch has made, with its password."""
+    before = service_settings.variables()
+    if fields := launched_fields(before):
+        service_settings.change_settings(changed_variables(before, dict.fromkeys(fields)))
+
+
+def _options(variables: Mapping[str, str]) -> dict[str, Value]:
+    """The settings by field, including the two that are no flags of the daemon."""
+    others: dict[str, Value] = {
+        "peers": split_list(variables.get("TULLE_PEERS", "")),
+        "password_file": variables.get("TULLE_PASSWORD_FILE", ""),
+    }
+    return current_options(variables) | {field: value for field, value in others.items() if value}
+
+
+def _as_setting(field: str, value: Any, options: LaunchOptions) -> Value:
+    if field in _PATHS:
+        return os.path.abspath(str(value))
+    if field == "peers":
+        return options.peers
+    if isinstance(value, bool):
+        return str(int(value))
+    return normalized(field, value)
+
+
+def _changes(
+    stored: Mapping[str, Value], launched: tuple[str, ...], wanted: Mapping[str, Value]
+) -> dict[str, Value | None]:
+    """The settings to write, or to remove (None), so that this launch replaces the previous launch."""
+    replaced = {*launched, *(other for field in wanted for other in _EXCLUDED_BY.get(field, ()))}
+    removed: dict[str, Value | None] = dict.fromkeys(replaced & stored.keys() - wanted.keys())
+    return removed | {
+        field: value
+        for field, value in wanted.items()
+        if field not in stored or not is_same(field, stored[field], value)
+    }
+
+
+def _first_settings(session: Session, stored: Mapping[str, Value]) -> dict[str, Value]:
+    """Weave Net's defaults, unless the service has run on this host: it keeps the names that it has."""
+    if saved_bridge(stored_records(session)) == stored.get("bridge", LaunchOptions().bridge):
+        return {}
+    defaults = {**WEAVE_NAMES, "dns_domain": session.personality.domain, "weave_net_peers": "allow"}
+    return {field: value for field, value in defaults.items() if field not in stored}
+
+
+def _start(
+    session: Session, before: Mapping[str, str], variables: Mapping[str, str | None], at_boot: bool
+) -> None:
+    """Start the service with these changes. After an error, it has its former settings and state."""
+    was_enabled, was_active = systemctl.is_enabled(), systemctl.is_active()
+    try:
+        service_settings.change_settings(variables)
+        service.install(session, (), None, {}, unauthenticated=not service_settings.has_credentials())
+        if not at_boot:
+            systemctl.set_enabled(False)
+    except BaseException:
+        if systemctl.is_enabled() and not was_enabled:  # first: it must not start without the password
+            systemctl.set_enabled(False)
+        systemctl.stop()
+        service_settings.restore_settings(before)
+        if was_active:
+            systemctl.restart()
+        raise
