@@ -1,14 +1,16 @@
-"""Finds control characters in text, and escapes them if it is printed or logged.
+"""Finds control characters in text, and escapes them if it is printed, logged or put into a command.
 
 Labels, names and the messages of other hosts can contain anything. In a terminal, their control characters
 could clear the screen or forge a line such as "no problems".
 """
 
 import re
+import shlex
 
 _CONTROLS = r"\x00-\x08\x0b-\x1f\x7f-\x9f\u2028\u2029\u202a-\u202e\u2066-\u2069"
 """Without tab and line feed; with Unicode's line separators, and the marks that reorder text."""
 _IN_LINE, _IN_LINES = re.compile(rf"[{_CONTROLS}\t\n]"), re.compile(f"[{_CONTROLS}]")
+_PLAIN = frozenset(range(0x20, 0x7F)) - set(b"`'\\")
 _UNPRINTABLE = (
     r"[\x00-\x1f\x7f-\xa0\xad\u0600-\u0605\u061c\u06dd\u070f\u0890\u0891\u08e2\u1680\u180e\u2000-\u200f"
     r"\u2028-\u202f\u205f-\u206f\u3000\ud800-\uf8ff\ufeff\ufff9-\ufffb\U000110bd\U000110cd\U00013430-\U00013438"
@@ -31,6 +33,20 @@ def escape_line(text: str) -> str:
 def escape_lines(text: str) -> str:
     """Like ``escape_line``, but tabs and line feeds stay. JSON keeps its meaning."""
     return _IN_LINES.sub(_escape, text)
+
+
+def shell_word(name: object) -> str:
+    """A name as one word of a command that a message advises, which users paste into a shell.
+
+    Control characters cannot be printed, and a backtick would end the command in the message. Names with them
+    get the quotes ``$'...'``, in which the shell reads escapes.
+    """
+    text = str(name)
+    if "`" not in text and not _IN_LINE.search(text):
+        return shlex.quote(text)
+    data = text.encode(errors="backslashreplace")
+    escaped = "".join(chr(byte) if byte in _PLAIN else f"\\x{byte:02x}" for byte in data)
+    return f"$'{escaped}'"
 
 
 def _escape(match: re.Match[str]) -> str:

@@ -2,14 +2,16 @@
 
 import json
 import logging
+import subprocess
 
 import pytest
 from report.reports import recorded, with_problems
 
 from tulle.cli import session
 from tulle.cli.commands import trace
-from tulle.control_characters import escape_line, escape_lines, is_printable
+from tulle.control_characters import escape_line, escape_lines, is_printable, shell_word
 from tulle.daemon.journald import JournalFormatter, formatter_for
+from tulle.errors import UserError
 from tulle.features.map.cluster_status import with_cluster
 from tulle.features.map.host_view import HostView
 from tulle.mesh.peer_summary import is_valid_nickname
@@ -73,3 +75,17 @@ def test_hosts_agree_on_printable_text_whatever_their_unicode_version() -> None:
 
 def test_all_that_python_can_print_is_printable() -> None:
     assert is_printable("".join(filter(str.isprintable, map(chr, range(0x110000)))))
+
+
+def test_a_refusal_has_no_control_characters() -> None:
+    """Docker prints it as it is."""
+    assert str(UserError("its data is in /old\x1b[2J/shop")) == "its data is in /old\\x1b[2J/shop"
+
+
+@pytest.mark.parametrize("name", ["h2", "Anna's NAS", "$(echo x)", "`echo x`", "a\x1b[2Jb\nc'\\ä", ""])
+def test_a_shell_reads_a_name_in_a_remedy_as_it_was(name: str) -> None:
+    word = shell_word(name)
+    assert "`" not in word
+    assert escape_line(word) == word
+    printed = subprocess.run(["bash", "-c", f"printf '[%s]' {word}"], capture_output=True, check=True)
+    assert printed.stdout.decode() == f"[{name}]"

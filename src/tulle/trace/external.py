@@ -6,6 +6,7 @@ from collections.abc import Iterator, Mapping, Sequence
 
 import msgspec
 
+from tulle.control_characters import shell_word
 from tulle.trace.diagnosis import hosts
 from tulle.trace.facts import (
     Dropped,
@@ -35,7 +36,7 @@ def unpublished(end: Location, port: str, others: Sequence[str]) -> Trace:
 
 
 def _how_to_publish(end: Location, port: str) -> str:
-    network = f" --network {end.network}" if end.network else ""
+    network = f" --network {shell_word(end.network)}" if end.network else ""
     return f"run `tulle port add {port or 'PORT'} {end.name}{network}`"
 
 
@@ -152,7 +153,7 @@ def from_vpn_client(client: Location, gateways: Sequence[str], path: TracedPath)
             Step(location=client.name, detail=client.address, status="problem", text=text, advice=advice)
         ]
     elif end.location.network != client.network:
-        option = end.location.network and f" --network {end.location.network}"
+        option = end.location.network and f" --network {shell_word(end.location.network)}"
         advice = f"add another one: `tulle client add NAME{option}`"
         steps = [end.step("problem", f"is not on the network of the client {client.name}", advice)]
     else:

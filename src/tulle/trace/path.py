@@ -6,6 +6,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Literal
 
+from tulle.control_characters import shell_word
 from tulle.mesh.config import DEFAULT_PORT
 from tulle.names.readiness import Readiness
 from tulle.names.short_names import qualified_name
@@ -84,7 +85,8 @@ class End:
         location, host = self.location, self.location.host
         name = qualified_name(location.name, location.network, location.names) or location.name
         advice = (
-            f"add {missing} to its label {LABEL}, or run `tulle policy add {name} {missing}` on {host},"
+            f"add {missing} to its label {LABEL}, or run `tulle policy add {shell_word(name)} {missing}`"
+            f" on {host},"
             " which lasts until the container is recreated"
         )
         return self.step("problem", text, advice)

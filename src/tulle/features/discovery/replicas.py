@@ -8,6 +8,7 @@ distinguishes the same project from another project with the same service name.
 import re
 from collections.abc import Callable, Sequence
 
+from tulle.control_characters import shell_word
 from tulle.core.containers.inventory import ContainerInfo
 from tulle.names.short_names import some_of
 from tulle.networks.container_reference import is_engine_id
@@ -45,9 +46,10 @@ def unintended_replicas(
     hosts = {host for name in names for endpoint in endpoints for host in elsewhere(name, endpoint)}
     if not hosts:
         return []
-    remedy = f"run `docker compose up -d --scale {labels.service}=0` on all hosts but one"
+    remedy = f"run `docker compose up -d --scale {shell_word(labels.service)}=0` on all hosts but one"
     if container.data:
-        remedy += f", and `tulle project claim {labels.project} {labels.service}` on the host with its data"
+        project, service = shell_word(labels.project), shell_word(labels.service)
+        remedy += f", and `tulle project claim {project} {service}` on the host with its data"
     return [
         Unapplied(
             f"the service {labels.service} of {labels.project}",

@@ -4,6 +4,7 @@ from collections.abc import Collection, Iterable
 from ipaddress import IPv4Network
 
 from tulle import remedies
+from tulle.control_characters import shell_word
 from tulle.errors import StorageError, UserError
 from tulle.networks.definitions import compose_project
 from tulle.networks.docker_subnets import DOCKER, MAX_HELD, count_free
@@ -28,9 +29,10 @@ def renamed_network(name: str, here: str, listed: Collection[ListedNetwork]) -> 
         return Problem(Code.NETWORK_RENAMED, facts, remedy)
     if here in named and named[name].overlaps(named[here]):
         first = (
-            f"`docker network disconnect {name} CONTAINER`, because they have the same addresses, and then "
+            f"`docker network disconnect {shell_word(name)} CONTAINER`, because they have the same"
+            " addresses, and then "
         )
-    remedy = f"To join that, run {first}`docker network connect {here} CONTAINER`"
+    remedy = f"To join that, run {first}`docker network connect {shell_word(here)} CONTAINER`"
     return Problem(Code.NETWORK_RENAMED, facts, remedy)
 
 
@@ -108,7 +110,8 @@ def refused_removal(name: str, error: Exception) -> Problem:
     remedy = "remove that cause; tulle tries again by itself"
     if isinstance(error, UserError) and error.status == 403:
         remedy = (
-            f"stop the containers that `docker network inspect {name}` lists. If none of them runs, use"
+            f"stop the containers that `docker network inspect {shell_word(name)}` lists. If none of them"
+            " runs, use"
             " `systemctl restart docker`, which stops all containers unless live-restore is on."
             " That can wait until a container fails to start on this network, or you need its subnet"
         )
