@@ -43,6 +43,7 @@ class Survey:
     has_settings: bool = False
     is_enabled: bool = False
     """Whether the service starts at boot."""
+    has_weave_net: bool = False
 
     @property
     def name(self) -> str:
@@ -70,6 +71,7 @@ def survey(shell: Shell) -> Survey:
         is_failing=lines["service"] in ("failed", "activating"),
         has_settings=bool(lines["settings"]),
         is_enabled=lines["boot"] == "enabled",
+        has_weave_net=bool(lines["weave-net"]),
     )
 
 
@@ -99,6 +101,8 @@ def check(host: Survey, package: Package) -> None:
         )
     if host.format == "deb" and not host.can_unpack:
         raise UserError("it has neither tar nor Python to unpack the package: install tar and gzip there")
+    if host.has_weave_net and not host.has_state:
+        raise UserError("Weave Net uses it: remove Weave Net there first (docs/migrate.md)")
     if host.program not in ("", PROGRAM):
         raise UserError(f"it has another installation, {host.program}: upgrade or remove that first")
 

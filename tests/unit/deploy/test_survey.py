@@ -22,6 +22,7 @@ def test_a_good_host_is_accepted() -> None:
         (replace(GOOD, libc="2.9"), "2.9 is too old"),
         (replace(GOOD, can_unpack=False), "install tar"),
         (replace(GOOD, has_systemd=False), "systemd"),
+        (replace(GOOD, has_weave_net=True), "Weave Net uses it"),
         (replace(GOOD, program="/usr/local/bin/tulle"), "another installation, /usr/local/bin/tulle"),
     ],
 )
