@@ -22,7 +22,7 @@ def launched(monkeypatch: pytest.MonkeyPatch) -> list[LaunchOptions]:
 
 def test_old_names_mean_the_new_flags(tulle: Run, launched: list[LaunchOptions]) -> None:
     words = ["--weave-bridge", "br1", "-iprange", "10.9.0.0/16", "--connlimit=7", "-nodiscovery", "h2"]
-    assert tulle("launch", *words, personality=WEAVE).err == ""
+    assert tulle("launch", "--no-restart", *words, personality=WEAVE).err == ""
     (options,) = launched
     assert (options.bridge, str(options.ipalloc_range), options.conn_limit) == ("br1", "10.9.0.0/16", 7)
     assert options.no_discovery
@@ -31,7 +31,7 @@ def test_old_names_mean_the_new_flags(tulle: Run, launched: list[LaunchOptions])
 
 def test_flags_are_written_as_in_weave_net(tulle: Run, launched: list[LaunchOptions]) -> None:
     words = ["-port", "7000", "--no-discovery=true", "--no-dns=false", "-mtu=1400", "--plugin=false", "h2"]
-    assert tulle("launch", *words, personality=WEAVE).err == ""
+    assert tulle("launch", "--no-restart", *words, personality=WEAVE).err == ""
     (options,) = launched
     assert (options.port, options.no_discovery, options.no_dns, options.mtu) == (7000, True, False, 1400)
     assert options.no_plugin
@@ -50,7 +50,7 @@ def test_needless_flags_are_noted(
     tulle: Run, launched: list[LaunchOptions], name: str, personality: object
 ) -> None:
     value = [] if IGNORED[name].takes is None else ["1"]
-    got = tulle("launch", name, *value, "h2", personality=personality)
+    got = tulle("launch", "--no-restart", name, *value, "h2", personality=personality)
     assert got.status == 0
     assert got.err == f"note: {name} changes nothing: {IGNORED[name].why}\n"
     assert launched[0].peers == ("h2",)
@@ -59,7 +59,7 @@ def test_needless_flags_are_noted(
 @pytest.mark.parametrize("name", sorted(REJECTED))
 def test_impossible_flags_are_refused(tulle: Run, launched: list[LaunchOptions], name: str) -> None:
     value = [] if REJECTED[name].takes is None else ["1"]
-    got = tulle("launch", name, *value, personality=WEAVE)
+    got = tulle("launch", "--no-restart", name, *value, personality=WEAVE)
     assert (got.status, got.out, launched) == (2, "", [])
     assert got.err.startswith(f"weave launch: there is no {name}: ")
     assert got.err.count("\n") == 1
@@ -71,7 +71,7 @@ def test_variables_that_change_nothing_are_noted(
     for name in UNUSED_VARIABLES:
         monkeypatch.setenv(name, "1")
     assert tulle("launch").err == ""
-    noted = tulle("launch", personality=WEAVE).err.splitlines()
+    noted = tulle("launch", "--no-restart", personality=WEAVE).err.splitlines()
     assert [line.split()[1] for line in noted] == list(UNUSED_VARIABLES)
 
 
@@ -97,6 +97,6 @@ def test_variables_of_the_script_are_heeded(
     meant: object,
 ) -> None:
     monkeypatch.setenv(variable, value)
-    assert tulle("launch", personality=WEAVE).status == 0
+    assert tulle("launch", "--no-restart", personality=WEAVE).status == 0
     found = getattr(launched[0], field)
     assert found == meant if meant is not None else str(found) == value

@@ -80,7 +80,9 @@ def leave(session: Session, force: bool, yes: bool, as_json: bool) -> None:
     starts_at_boot = is_service and os.path.lexists(systemctl.AT_BOOT)
     # Without a password, the service would fail at each boot.
     is_weave = session.personality is WEAVE
-    disables_service = starts_at_boot and (is_weave or not service_settings.has_password(password_file))
+    disables_service = starts_at_boot and (
+        is_weave or not service_settings.has_password(except_file=password_file)
+    )
     with despite_hangup(), text_output(as_json):
         if disables_service:  # before the request, after which the command may be interrupted
             systemctl.set_enabled(False)
