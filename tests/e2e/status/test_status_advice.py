@@ -229,7 +229,7 @@ def test_a_clone_that_starts_first_loses_when_its_original_returns(lab: Lab) -> 
     one, original, clone = cloned(lab)
     original.stop()
     clone.launch("--nickname", socket.gethostname(), one)  # the name that `join` will use
-    lab.wait_connected([one, clone])
+    wait_until(lambda: "established" in clone.view("connections"), 60, "it has taken the place")
     with followed(Code.STATE_MOVED, clone.report) as on_clone:
         original.relaunch()
         with followed(Code.DUPLICATE_PEER_ID, one.report, timeout=120) as on_neighbour:

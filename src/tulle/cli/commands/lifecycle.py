@@ -95,9 +95,7 @@ def leave(session: Session, force: bool, yes: bool, as_json: bool) -> None:
         if is_service and service_settings.variables().get("TULLE_PASSWORD_FILE") == password_file:
             service_settings.change_settings({"TULLE_PASSWORD_FILE": None})
         if is_weave and service.manages(session):
-            from tulle.cli.weave.launch_service import forget_launch
-
-            forget_launch()
+            service_settings.forget_launch()
     service.note_gwbridge()
     if disables_service and not is_weave:
         note("the service tulle does not start at boot any more; `tulle init` and `tulle join` change that")

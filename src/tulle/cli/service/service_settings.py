@@ -6,7 +6,13 @@ from collections.abc import Mapping
 from pathlib import Path
 
 from tulle.cli.service import systemctl
-from tulle.cli.service.service_options import Value, configured_path, current_options
+from tulle.cli.service.service_options import (
+    Value,
+    changed_variables,
+    configured_path,
+    current_options,
+    launched_fields,
+)
 from tulle.cli.service.settings_file import PASSWORD, SETTINGS, lost, read_settings
 from tulle.cli.session import Session
 from tulle.environment_file import with_variable
@@ -100,6 +106,13 @@ def restore_settings(before: Mapping[str, str]) -> None:
     now = variables()
     if changed := [name for name in {**before, **now} if before.get(name) != now.get(name)]:
         change_settings({name: before.get(name) for name in changed})
+
+
+def forget_launch() -> None:
+    """Remove the settings that the last ``weave launch`` has made, with its password."""
+    before = variables()
+    if fields := launched_fields(before):
+        change_settings(changed_variables(before, dict.fromkeys(fields)))
 
 
 def checked_content(changes: Mapping[str, str | None]) -> bytes:

@@ -2,5 +2,5 @@
 
 ``commands`` is its table, which maps Weave Net's words to tulle's functions. ``flags`` has the flags and
 variables that only Weave Net has. Its defaults are in ``tulle.cli.program_name``.
-``launch_service`` makes a launch return at boot, and ``running_router`` finds Weave Net itself.
+``running_router`` finds Weave Net itself.
 """

@@ -75,13 +75,6 @@ def launch_service(session: Session, flags: Mapping[str, Any], options: LaunchOp
     return True
 
 
-def forget_launch() -> None:
-    """Remove the settings that the last launch has made, with its password."""
-    before = service_settings.variables()
-    if fields := launched_fields(before):
-        service_settings.change_settings(changed_variables(before, dict.fromkeys(fields)))
-
-
 def _options(variables: Mapping[str, str]) -> dict[str, Value]:
     """The settings by field, including the two that are no flags of the daemon."""
     others: dict[str, Value] = {
