@@ -6,7 +6,7 @@ import pytest
 
 from sim.mesh.cluster import Cluster, ForeignSession, ip_of
 from tulle.mesh.links.problems import ProblemKind
-from tulle.mesh.mesh_events import KnownPeersChanged, LinkUp, ShortIdChanged
+from tulle.mesh.mesh_events import IsClone, KnownPeersChanged, LinkUp, ShortIdChanged
 from tulle.mesh.peername import PeerName
 from tulle.mesh.views import LinkState, TargetState
 from tulle.mesh.wire_protocol.weave.session import WeaveSession
@@ -189,6 +189,20 @@ def test_a_duplicate_peer_id_is_reported_until_the_clone_has_its_own() -> None:
         for host in hosts:
             assert bool(host.mesh.problems(ProblemKind.NAMES, cluster.network.clock.now.mono)) == is_reported
         cluster.stop(3)
+
+
+@pytest.mark.parametrize("order", [(2, 3), (3, 2)], ids=["original-first", "clone-first"])
+def test_the_clone_loses_whichever_connects_first(order: tuple[int, int]) -> None:
+    cluster = Cluster()
+    witness = cluster.start(1)
+    for number in order:
+        cluster.start(number, 1, name=PeerName(2), moves=int(number == 3))
+        cluster.run(10)
+    is_told = {number: IsClone(ip_of(1)) in cluster.hosts[number].events for number in order}
+    assert is_told == {2: False, 3: True}
+    assert [link.remote[0] for link in witness.mesh.links() if link.state is LinkState.ESTABLISHED] == [
+        ip_of(2)
+    ]
 
 
 def test_a_host_that_is_its_own_target_dials_itself_once() -> None:
