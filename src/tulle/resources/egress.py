@@ -1,5 +1,6 @@
-"""Parses the external subnets to which egress gateways route."""
+"""Parses the external subnets to which egress gateways route, and lists how such a route can fail."""
 
+from enum import StrEnum
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network, ip_address, ip_interface
 
 from tulle.errors import UserError
@@ -12,6 +13,17 @@ INTERNET = IPv6Network("::/0")
 _MAPPED = IPv6Network("::ffff:0:0/96")
 _LINK_LOCAL = (IPv4Network("169.254.0.0/16"), IPv6Network("fe80::/10"))
 _ON_THE_INTERNET = (IPv4Address("192.0.2.1"), IPv6Address("2001:db8::1"))
+
+
+class RouteFailure(StrEnum):
+    """The results of a gateway's check after which its packets would leave by another route, or not at all.
+
+    Hosts gossip these values and compare them, so they are part of the protocol and must not change.
+    """
+
+    NO_ROUTE = "it has no route there"
+    LINK_DOWN = "its link there is down"
+    WORSE_ROUTE = "it has lost its route there; if that is intended, restart its daemon"
 
 
 def parse_outside(text: str) -> Subnet:

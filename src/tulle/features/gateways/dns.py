@@ -111,33 +111,35 @@ class GatewayDns:
                 return None
         elif server is not None and not self._is_hosts_server(server):
             return None  # the user chose it, and the container's routes apply
-        hosts: Sequence[PeerName] = ()
+        hosts: Sequence[PeerName] | None = None
         try:
-            if not (hosts := await self._gateway_hosts(client.container)):
+            if (hosts := await self._gateway_hosts(client.container)) is None:
                 return None
             reply, self._error = await self._ask(hosts, Query(query, tcp)), ""
         except (UserError, OSError) as error:
             log.debug("the internet gateway has not resolved a name: %s", error)
-            if hosts:  # otherwise the error is about the container, which has usually exited
+            if hosts is not None:  # otherwise the error is about the container, which has usually exited
                 self._error, self._failed_at = str(error), time.monotonic()
             reply = b""
         if reply is None:
             return None
         return answer_to(query, reply) if len(reply) >= HEADER else bare_error(query, dns.rcode.SERVFAIL)
 
-    async def _gateway_hosts(self, container: Container) -> Sequence[PeerName]:
-        """The hosts of the gateway on the container's route to the internet, if any. Raises UserError and
-        OSError."""
+    async def _gateway_hosts(self, container: Container) -> Sequence[PeerName] | None:
+        """The usable hosts of the gateway on the container's default route; None without a gateway. Raises
+        UserError and OSError."""
         mac = await netns_lookup.run_inside(container, lambda: mac_towards(INTERNET))
         for endpoint in self._endpoints.beside(container):
             hosts = self._gateways.to_internet.get(endpoint.network.name)
             if hosts is not None and mac in ("", endpoint.mac):  # "": it has no route
                 return hosts
-        return ()
+        return None
 
     async def _ask(self, hosts: Sequence[PeerName], query: Query) -> bytes | None:
         """The reply of the first host with a daemon; None if this host's servers are to be asked. Raises
         UserError."""
+        if not hosts:
+            raise UserError("the check of each of its hosts fails", 503)
         host = await wait_until(lambda: self._with_daemon(hosts), RESTART_TIMEOUT, _PAUSE)
         if host is None:
             raise UserError("none of its hosts has a reachable daemon", 503)

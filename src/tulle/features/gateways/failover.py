@@ -21,12 +21,18 @@ RESUME_DELAY = 5.0
 
 
 class Health(IntEnum):
-    """The state of a gateway's host, best first. If all checks fail, the check itself may be wrong."""
+    """The state of a gateway's host, best first.
+
+    ``SILENT``: its route is intact, but no neighbour answers ARP. They may only be switched off, and nothing
+    can leak, so it is the last resort. A host whose ``CHECK_FAILS`` is never used: it would send the packets
+    for a lost VPN to its default route.
+    """
 
     WORKS = 0
     DRAINED = 1
-    CHECK_FAILS = 2
-    UNREACHABLE = 3
+    SILENT = 2
+    CHECK_FAILS = 3
+    UNREACHABLE = 4
 
 
 class _State(msgspec.Struct):
@@ -54,7 +60,8 @@ class Failover:
     def choose(self, gateway: Gateway, hosts: Mapping[PeerName, Health], now: float) -> PeerName | None:
         """The active host among these, which are in order of preference. Call this after each change.
 
-        While all are unreachable, the last active host stays; None if there was none.
+        While all are unreachable, the last active host stays. None if there was none, or if the check of each
+        reachable host fails.
         """
         state = self._states.setdefault(gateway, _State())
         for host, health in hosts.items():
@@ -67,7 +74,9 @@ class Failover:
             elif ready_at == math.inf:
                 state.ready_at[host] = now + FAILBACK_DELAY
         best = min(hosts.values())
-        if best is not Health.UNREACHABLE:
+        if best is Health.CHECK_FAILS:
+            state.active = None
+        elif best is not Health.UNREACHABLE:
             healthiest = [host for host, health in hosts.items() if health is best]
             ready = (host for host in healthiest if host == state.active or state.ready_at[host] <= now)
             state.active = next(ready, healthiest[0])

@@ -19,7 +19,7 @@ from tulle.host.netlink import requests as netlink
 from tulle.host.netlink.requests import Request, Rtnl
 from tulle.host.netlink.values import Route
 from tulle.host.reconcile.routing_rules import OWN_TABLES
-from tulle.resources.egress import INTERNET, Address, Subnet, examples
+from tulle.resources.egress import INTERNET, Address, RouteFailure, Subnet, examples
 
 _REACHABLE, _SILENT, _FIXED = 0x02, 0x01 | 0x20, 0x40 | 0x80
 """Neighbour states (NUD): reachable; incomplete or failed; no ARP or permanent."""
@@ -88,17 +88,17 @@ class NextHops:
             route = _route(rtnl, self._subnet)
             entry = _route(rtnl, self._subnet, netlink.FIB_MATCH)  # the table's entry, with its prefix
             if route is None or entry is None:
-                return "it has no route there"
+                return RouteFailure.NO_ROUTE
             # If the link to a LAN is down, the default route takes its place, but does not reach the LAN.
             index = attached.get(self._subnet) or route.link
             link = rtnl.get(netlink.get_link_by_index(index))
             if link is None or not (link.is_up and link.has_carrier):
-                return "its link there is down"
+                return RouteFailure.LINK_DOWN
             is_ipv4 = entry.family == socket.AF_INET
             is_specific = not entry.is_default and self._subnet != INTERNET
             rank = is_ipv4, is_specific
             if rank < self._best_rank:
-                return "it has lost its route there; if that is intended, restart its daemon"
+                return RouteFailure.WORSE_ROUTE
             self._best_rank = rank
             return self._probe_witnesses(rtnl, route)
 

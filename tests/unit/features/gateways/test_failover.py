@@ -6,7 +6,7 @@ from tulle.resources.channel import Gateway
 
 FIRST, SECOND, THIRD = HOSTS = PeerName(1), PeerName(2), PeerName(3)
 GATEWAY = Gateway("192.168.8.0/24", HOSTS)
-WORKS, DRAINED, CHECK_FAILS, UNREACHABLE = Health
+WORKS, DRAINED, SILENT, CHECK_FAILS, UNREACHABLE = Health
 
 
 def active(failover: Failover, now: float, *health: Health, gateway: Gateway = GATEWAY) -> PeerName | None:
@@ -45,6 +45,15 @@ def test_nothing_changes_while_all_hosts_are_unreachable() -> None:
     assert active(failover, 0, CHECK_FAILS, WORKS) == SECOND
     assert active(failover, 1, UNREACHABLE, UNREACHABLE) == SECOND
     assert active(failover, 2, WORKS, WORKS) == SECOND
+
+
+def test_a_host_whose_check_fails_is_never_used() -> None:
+    failover = Failover()
+    assert active(failover, 0, WORKS, WORKS) == FIRST
+    assert active(failover, 1, CHECK_FAILS, SILENT) == SECOND
+    assert active(failover, 2, CHECK_FAILS, UNREACHABLE) is None
+    assert active(failover, 3, UNREACHABLE, UNREACHABLE) is None
+    assert active(failover, 4, WORKS, CHECK_FAILS) == FIRST
 
 
 def test_a_drained_host_is_better_than_a_broken_one() -> None:
