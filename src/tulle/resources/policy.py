@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from tulle.errors import UserError
 from tulle.names.hostname import is_hostname
-from tulle.networks.port_ranges import PortRange, PortRanges, port_ranges
+from tulle.networks.port_ranges import PortRanges, port_ranges
 from tulle.resources.label_lists import split_entries, without_comments
 from tulle.resources.port_forms import MAX_PORT
 
@@ -224,32 +224,39 @@ def admits_outside(rules: Rules | NoPolicy, protocol: str, ports: range) -> bool
     return all(any(rule.covers(protocol, port) for rule in outside) for port in ports)
 
 
-class PortAccess(NamedTuple):
-    """Who may use the ``ports`` that Docker publishes: the ``restricted`` ones accept only the ``allowed``
-    addresses."""
-
-    restricted: PortRanges
-    allowed: tuple[tuple[IPv4Network, PortRange], ...]
+def is_for_outside(rule: Rule) -> bool:
+    """Whether it admits all external clients, over both IP versions."""
+    return rule.who == OUTSIDE or rule.subnet == _EVERYBODY
 
 
-def port_access(rules: Rules, published: PortRanges) -> PortAccess | None:
-    """What rules mean for external clients of a container's ports; None if they admit everybody."""
-    for_all = [rule for rule in rules if rule.who == OUTSIDE or rule.subnet == _EVERYBODY]
-    restricted = port_ranges(
+def restricted_ports(rules: Rules, published: PortRanges) -> PortRanges:
+    """Those of a container's ``ports`` that are not open to all external clients."""
+    for_all = list(filter(is_for_outside, rules))
+    return port_ranges(
         (protocol, port)
         for protocol, first, last in published
         for port in range(first, last + 1)
         if not any(rule.covers(protocol, port) for rule in for_all)
     )
-    allowed = []
-    for rule in rules:
-        subnet = rule.subnet
-        for ports in restricted:
-            wanted = rule.ports or range(ports.first, ports.last + 1)
-            first, last = max(ports.first, wanted[0]), min(ports.last, wanted[-1])
-            if subnet is not None and first <= last and rule.covers(ports.protocol, first):
-                allowed.append((subnet, PortRange(ports.protocol, first, last)))
-    return PortAccess(restricted, tuple(allowed)) if restricted else None
+
+
+class Neighbour(NamedTuple):
+    """A container on a network of another driver, and the rules that name it. ``mac`` can be empty."""
+
+    address: str
+    mac: str
+    rules: Rules
+
+
+class OtherAccess(NamedTuple):
+    """Who may connect to a container over its networks of other drivers, which includes its ``ports``.
+
+    ``loopback_ports`` are bound only to the host's loopback, and need no rule.
+    """
+
+    rules: Rules
+    neighbours: tuple[Neighbour, ...] = ()
+    loopback_ports: PortRanges = ()
 
 
 def permits(

@@ -73,6 +73,40 @@ def test_clients_of_ports_are_outside(shared: tuple[Engine, Host, Host], on_brid
     engine.docker("rm", "--force", "db", *["neighbour"] * on_bridge)
 
 
+@pytest.mark.gate
+def test_rules_hold_on_a_bridge(shared: tuple[Engine, Host, Host]) -> None:
+    engine = shared[0]
+    engine.docker("network", "create", "--ipv6", "proxy")
+    rules = f"{LABEL}=web:5432, late:5432, outside:443"
+    engine.docker("create", "--name", "db", "--network", "tulle", "-l", rules, IMAGE, *SERVER)
+    engine.docker("network", "connect", "proxy", "db")
+    engine.docker("start", "db")
+    for name in ("web", "blog"):
+        serve(engine, name, network="proxy")
+    engine.docker("network", "connect", "tulle", "blog")
+    on_bridge = engine.inspect("db")["NetworkSettings"]["Networks"]["proxy"]
+    address = on_bridge["IPAddress"]
+
+    for target in (address, on_bridge["GlobalIPv6Address"]):
+        wait_until(lambda target=target: reaches(engine, "web", target), what="the listed client")
+        assert not reaches(engine, "blog", target)
+    assert not reaches(engine, "web", address, 8080)
+    assert not reaches(engine, "blog", address, 443), "a container is not `outside`"
+    assert engine.inside("web", "ping", "-c", "1", "-W", "20", address)
+    assert reaches(engine, "db", "web"), "its own connections"
+    assert (attempt(engine.host, address, 443), attempt(engine.host, address, 5432)) == (ANSWERED, RESET)
+    engine.host.refuses("trace", "blog", "db:5432")
+    assert "bypasses" not in engine.host.view("status")
+
+    serve(engine, "late", network="proxy")
+    wait_until(lambda: reaches(engine, "late", address), what="a client that starts later")
+    engine.host.tulle("policy", "add", "db", "blog:5432")
+    assert reaches(engine, "blog", address)
+    engine.host.tulle("policy", "reset", "db")
+    assert not reaches(engine, "blog", address)
+    engine.docker("rm", "--force", "db", "web", "blog", "late")
+
+
 def test_no_client_of_ports_arrives_before_the_label_is_read(shared: tuple[Engine, Host, Host]) -> None:
     engine, _, stranger = shared
     send = f"while :; do echo >/dev/udp/{engine.host.address}/1053; sleep 0.002; done"

@@ -19,8 +19,8 @@ from tulle.resources.policy import (
     format_rules,
     parse_rules,
     permits,
-    port_access,
     prefixed_addresses,
+    restricted_ports,
 )
 
 pytestmark = pytest.mark.gate
@@ -173,16 +173,14 @@ def test_addresses_that_look_like_subnets_are_found() -> None:
 
 
 @pytest.mark.parametrize(
-    ("rules", "restricted", "allowed"),
+    ("rules", "restricted"),
     [
-        ("outside", None, []),
-        ("0.0.0.0/0:80-82, outside:53/udp", None, []),
-        ("web, outside:81/tcp, outside:53/tcp", [("tcp", 80, 80), ("tcp", 82, 82), ("udp", 53, 53)], []),
-        ("outside:53, 192.0.2.0/24:82-90, 192.0.2.7:80/udp", [("tcp", 80, 82)], [("192.0.2.0/24", 82, 82)]),
-        ("outside:53, 192.0.2.7", [("tcp", 80, 82)], [("192.0.2.7/32", 80, 82)]),
+        ("outside", []),
+        ("0.0.0.0/0:80-82, outside:53/udp", []),
+        ("web, outside:81/tcp, outside:53/tcp", [("tcp", 80, 80), ("tcp", 82, 82), ("udp", 53, 53)]),
+        ("outside:53, 192.0.2.7", [("tcp", 80, 82)]),
     ],
 )
-def test_clients_of_dockers_ports_are_outside(rules: str, restricted: object, allowed: object) -> None:
-    access = port_access(parse_rules(rules), (PortRange("tcp", 80, 82), PortRange("udp", 53, 53)))
-    assert (access and list(access.restricted)) == restricted
-    assert [(str(subnet), *ports[1:]) for subnet, ports in (access.allowed if access else ())] == allowed
+def test_clients_of_dockers_ports_are_outside(rules: str, restricted: object) -> None:
+    published = PortRange("tcp", 80, 82), PortRange("udp", 53, 53)
+    assert list(restricted_ports(parse_rules(rules), published)) == restricted

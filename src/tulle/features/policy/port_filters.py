@@ -1,28 +1,33 @@
-"""Keeps the filter of ``ports`` on bridges (``host/containers/port_filter.py``) up to date in each container.
+"""Keeps the filter for networks of other drivers (``host/containers/port_filter.py``) up to date in each
+container that has allow rules, and such a network or ``ports``.
 
-For a container with allow rules, the clients of its ``ports`` are ``outside``, except at ports that are bound
-only to the loopback. A network's default deny does not apply there: the port itself is the user's request.
+The clients of its ``ports`` are ``outside``, except at ports that are bound only to the loopback. Containers
+on its bridges need a rule with their name (``neighbours``) or address. A network's default deny does not
+apply there: the port or the second network is the user's request.
 
-A starting container that may have rules is *held*: its ports accept nothing until Docker has described it.
-Podman's rules are known before the start, but it may connect its bridge after tulle's network. The ports then
-accept nothing until the filter is written again, as for a privileged container.
+A starting container that may need the filter is *held*: it accepts nothing there until Docker has described
+it. Podman's rules are known before the start, but it may connect its bridge after tulle's network. The bridge
+then accepts nothing until the filter is written again, as for a privileged container.
 """
 
 import time
+from collections.abc import Callable
 from functools import partial
 from typing import NamedTuple
 
 from tulle.core.containers import Containers
-from tulle.core.containers.inventory import ContainerInfo, Interface
+from tulle.core.containers.inventory import ContainerInfo, Interface, Runtime
 from tulle.errors import UserError
 from tulle.features.policy.effective_rules import Access
 from tulle.features.policy.enforcer import PolicyEnforcer, Reset
+from tulle.features.policy.neighbours import neighbours_of
 from tulle.host.concurrency.keyed_lock import KeyedLock
 from tulle.host.concurrency.rechecks import Rechecks
 from tulle.host.containers import netns_lookup, port_filter
+from tulle.names.projects import Project
 from tulle.networks.endpoints import Change, Container, Endpoint
-from tulle.networks.port_ranges import PortRanges
-from tulle.resources.policy import PortAccess, Rules, port_access
+from tulle.networks.port_ranges import PortRanges, port_ranges
+from tulle.resources.policy import OtherAccess, Rule, Rules, restricted_ports
 
 MIN_INTERVAL, MAX_INTERVAL = 1.0, 30.0
 """Seconds until the filter of a privileged container is written again. Such a container can flush its
@@ -30,11 +35,12 @@ firewall, mostly in its entrypoint, so the interval grows with the container's a
 
 
 class _Hold(NamedTuple):
-    ports: PortRanges
+    ports: PortRanges | None
+    """None: all ports."""
 
 
 class _Filter(NamedTuple):
-    access: PortAccess
+    access: OtherAccess
     interfaces: tuple[Interface, ...]
     """The table has the container's addresses on Docker's bridges, so it is outdated when these change."""
     veths: frozenset[int]
@@ -47,29 +53,41 @@ _Table = _Hold | _Filter | None
 class PortFilters:
     """``bridge`` is the name of tulle's bridge."""
 
-    def __init__(self, containers: Containers, enforcer: PolicyEnforcer, bridge: str) -> None:
+    def __init__(
+        self,
+        containers: Containers,
+        enforcer: PolicyEnforcer,
+        bridge: str,
+        project_of: Callable[[Endpoint], Project],
+    ) -> None:
+        self._project_of = project_of
         self._endpoints, self._inventory = containers.endpoints, containers.inventory
         self._enforcer, self._bridge = enforcer, bridge
-        self._rechecks = Rechecks("the allow rules for the `ports` of")
+        self._rechecks = Rechecks("the allow rules for the `ports` and other networks of")
         self._locks = KeyedLock()
         self._joined: dict[str, _Hold | None] = {}
-        """By host-side veth: whether a starting container with ports is to be held."""
+        """By host-side veth: whether a starting container is to be held."""
         self._written: dict[str, _Table] = {}
         """By network namespace. A missing one may have the table of a previous daemon."""
+        self._on_networks: dict[str, tuple[Container, frozenset[str]]] = {}
+        """By network namespace: the containers with a filter, and the IDs of their other networks."""
         self._since: dict[str, float] = {}  # when each of these namespaces was first seen
 
     async def stop(self) -> None:
         await self._rechecks.stop()
 
     async def hold(self, veth: str, ports: PortRanges) -> None:
-        """Docker is connecting a container with these public ports, and waits. Raises OSError.
+        """Docker is connecting a container with these public ports, if any, and waits. Raises OSError.
 
         Before Docker 28, there is no namespace yet, and ``endpoint_changed`` follows when it appears.
         """
         endpoint = self._endpoints.at(veth)
         if endpoint is None:
             return
-        self._joined[veth] = _Hold(ports) if ports and self._enforcer.awaits_docker() else None
+        if self._enforcer.awaits_other_networks():
+            self._joined[veth] = _Hold(None)
+        else:
+            self._joined[veth] = _Hold(ports) if ports and self._enforcer.awaits_docker() else None
         if self._joined[veth] and endpoint.container.namespace:
             await self._write(endpoint.container)
 
@@ -77,13 +95,13 @@ class PortFilters:
         """Write the filter now: while Podman starts a container, or before the ``planned`` rules of a command
         are stored. If they never are, ``catch_up`` restores the filter. Raises UserError."""
         namespace = endpoint.container.namespace
-        if not namespace or not (self.access_at(endpoint, planned) or self._written.get(namespace)):
+        if not namespace or not (self._access_at(endpoint, planned) or self._written.get(namespace)):
             return
         try:
             await self._write(endpoint.container, planned=planned)
         except OSError as error:
             raise UserError(
-                f"the allow rules cannot be applied to the published ports: {error}", 500
+                f"the allow rules cannot be applied to the published ports and other networks: {error}", 500
             ) from None
 
     def endpoint_changed(self, change: Change) -> None:
@@ -95,12 +113,24 @@ class PortFilters:
     def refresh(self, endpoint: Endpoint) -> None:
         """The rules, the ports or the networks of an endpoint's container may have changed."""
         container = self._inventory.of(endpoint)
-        has_ports = self._joined.get(endpoint.veth) or (
-            container is not None and (container.has_port_bindings or container.public_ports)
+        needs_check = self._joined.get(endpoint.veth) or (
+            container is not None
+            and (container.has_port_bindings or container.public_ports or self._is_ruled_elsewhere(endpoint))
         )
         namespace = endpoint.container.namespace
-        if namespace and (has_ports or namespace in self._written):
+        if namespace and (needs_check or namespace in self._written):
             self._rechecks.request(self._check, endpoint.container.reference, namespace)
+
+    def neighbour_changed(self, *states: ContainerInfo | None) -> None:
+        """A container has changed. The rules of other containers on its bridges may name it."""
+        networks = {interface.network_id for each in states if each for interface in each.interfaces}
+        for container, others in self._on_networks.values():
+            if not others.isdisjoint(networks):
+                self._rechecks.request(self._check, container.reference, container.namespace)
+
+    def projects_changed(self) -> None:
+        for container, _ in self._on_networks.values():
+            self._rechecks.request(self._check, container.reference, container.namespace)
 
     async def catch_up(self) -> None:
         """Apply the stored rules before a command returns. An error may be another container's, so it does
@@ -112,13 +142,61 @@ class PortFilters:
                 except UserError, OSError:
                     self.refresh(endpoint)
 
-    def access_at(self, endpoint: Endpoint, planned: Rules | Reset | None = None) -> PortAccess | None:
-        """Who may use the public ports of an endpoint's container; None: everybody, or it is not known."""
+    def restricted_at(self, endpoint: Endpoint) -> PortRanges:
+        """The public ``ports`` of an endpoint's container that refuse some external clients."""
+        container, decision = self._inventory.of(endpoint), self._enforcer.decision_for_ports(endpoint)
+        if container is None or decision.access is not Access.BY_RULES:
+            return ()
+        return restricted_ports(decision.rules, container.public_ports)
+
+    def has_other_networks(self, endpoint: Endpoint) -> bool:
+        """Whether the engine has also connected an endpoint's container to a network of another driver."""
+        if (container := self._inventory.of(endpoint)) is None:
+            return False
+        if container.runtime is Runtime.PODMAN:  # its interfaces are not known
+            own = (each for each in self._inventory.endpoints_of(container) if each.engine.routed)
+            return len(container.networks) > len(list(own))
+        return bool(self._other_networks(container))
+
+    def _other_networks(self, container: ContainerInfo) -> frozenset[str]:
+        others = (each for each in container.interfaces if each.address or each.mac)
+        return frozenset(each.network_id for each in others if not self._endpoints.at(each.veth))
+
+    def _is_ruled_elsewhere(self, endpoint: Endpoint) -> bool:
+        return (
+            self.has_other_networks(endpoint)
+            and self._enforcer.decision_for_ports(endpoint).access is Access.BY_RULES
+        )
+
+    def _access_at(self, endpoint: Endpoint, planned: Rules | Reset | None) -> OtherAccess | None:
+        """Who may connect over other networks and ``ports``; None: everybody, or it is not known."""
         container = self._inventory.of(endpoint)
         decision = self._enforcer.decision_for_ports(endpoint, planned)
         if container is None or decision.access is not Access.BY_RULES:
             return None
-        return port_access(decision.rules, container.public_ports)
+        if not (
+            self.has_other_networks(endpoint) or restricted_ports(decision.rules, container.public_ports)
+        ):
+            return None
+        on_loopback = port_ranges(_numbers(container.bound_ports) - _numbers(container.public_ports))
+        if not (networks := self._other_networks(container)):
+            return OtherAccess(decision.rules, (), on_loopback)
+        services, is_admitted = self._project_of(endpoint).names, partial(self._admits_on_tulle, container)
+        clients = (each for each in self._inventory if each.id != container.id)
+        found = neighbours_of(container, decision.rules, networks, clients, services, is_admitted)
+        return OtherAccess(decision.rules, found, on_loopback)
+
+    def _admits_on_tulle(self, server: ContainerInfo, client: ContainerInfo, rule: Rule) -> bool:
+        """Whether a rule admits a client on a tulle network that it shares with the server."""
+        return any(
+            address.ip in subnet
+            if (subnet := rule.subnet) is not None
+            else int(address.ip) in self._enforcer.addresses(own, rule.who)
+            for own in self._inventory.endpoints_of(server)
+            for theirs in self._inventory.endpoints_of(client)
+            if theirs.network == own.network
+            for address in theirs.addresses
+        )
 
     async def _check(self, reference: str, namespace: str) -> float | None:
         container = Container("", namespace, reference)
@@ -128,6 +206,7 @@ class PortFilters:
         if not self._endpoints.beside(container):
             self._written.pop(namespace, None)
             self._since.pop(namespace, None)
+            self._on_networks.pop(namespace, None)
         elif is_privileged and isinstance(self._written.get(namespace), _Filter):
             age = time.monotonic() - self._since.setdefault(namespace, time.monotonic())
             return min(max(age / 2, MIN_INTERVAL), MAX_INTERVAL)
@@ -148,9 +227,12 @@ class PortFilters:
             ]
             wanted: _Table = None
             if described:
-                access = self.access_at(described[0][0], planned)
+                access = self._access_at(described[0][0], planned)
                 veths = frozenset(endpoint.index for endpoint in endpoints)
                 wanted = access and _Filter(access, described[0][1].interfaces, veths)
+                self._on_networks.pop(namespace, None)
+                if access and (networks := self._other_networks(described[0][1])):
+                    self._on_networks[namespace] = container, networks
             elif endpoints:
                 wanted = next(filter(None, (self._joined.get(endpoint.veth) for endpoint in endpoints)), None)
                 if wanted is None or self._written.get(namespace) is not None:
@@ -175,3 +257,7 @@ class PortFilters:
         except UserError as error:
             if not netns_lookup.means_gone(error):
                 raise
+
+
+def _numbers(ranges: PortRanges) -> set[tuple[str, int]]:
+    return {(protocol, port) for protocol, first, last in ranges for port in range(first, last + 1)}

@@ -74,7 +74,7 @@ class EndpointEvents:
         self.starting: Event[Callable[[str], Awaitable[None]]] = Event()
         """Docker is about to move the interface of this host-side veth, and waits for the handlers."""
         self.publishing: Event[Callable[[str, PortRanges], Awaitable[None]]] = Event()
-        """Like ``starting``, for a container with ``ports``: with those not bound to the host's loopback."""
+        """Like ``starting``, with the container's ``ports`` that are not bound to the host's loopback."""
         self.moved: Event[Callable[[Endpoint], None]] = Event()
         """Docker has moved an interface into its container, and may still be setting it up."""
         self.disturbed: Event[Callable[[Endpoint], None]] = Event()

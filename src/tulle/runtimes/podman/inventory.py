@@ -352,7 +352,8 @@ def _describe(database: Database, config: Config) -> ContainerInfo:
         hostname=config.spec.hostname,
         bind_mounts=tuple(sorted(mount.source for mount in binds)),
         lowest_port=min(ports, default=0),
-        public_ports=_public_ports(config),
+        bound_ports=_mapped_ports(config, with_loopback=True),
+        public_ports=_mapped_ports(config, with_loopback=False),
         all_labels=labels_for_constraints(config.labels or {}),
         constraints=constraints_of(
             config.labels or {}, config.spec.process.args or (), config.spec.process.env or ()
@@ -373,12 +374,12 @@ def _describe(database: Database, config: Config) -> ContainerInfo:
     return with_data(container, writable, config.created)
 
 
-def _public_ports(config: Config) -> PortRanges:
-    """The container's side of the ports of ``-p`` that other machines can reach."""
+def _mapped_ports(config: Config, with_loopback: bool) -> PortRanges:
+    """The container's side of the ports of ``-p``. Other machines cannot reach those on the loopback."""
     return port_ranges(
         (protocol, port)
         for mapping in config.port_mappings or ()
-        if not (mapping.host_ip and ip_address(mapping.host_ip).is_loopback)
+        if with_loopback or not (mapping.host_ip and ip_address(mapping.host_ip).is_loopback)
         for protocol in (mapping.protocol or "tcp").split(",")
         for port in range(mapping.container_port, mapping.container_port + max(mapping.range, 1))
     )

@@ -11,6 +11,7 @@ from tulle.features.policy.enforcer import PolicyEnforcer
 from tulle.features.policy.port_filters import PortFilters
 from tulle.features.policy.schema import RulesBody
 from tulle.features.policy.store import PolicyStore
+from tulle.names.projects import Project
 from tulle.networks.endpoints import Container
 from tulle.networks.port_ranges import port_ranges
 
@@ -29,7 +30,7 @@ class Site:
             id="", runtime=Runtime.DOCKER, state=RunState.RUNNING, public_ports=port_ranges([("tcp", 80)])
         )
         enforcer = PolicyEnforcer(Mock(), containers, Mock(), self.stored)
-        ports = PortFilters(containers, enforcer, "tulle")
+        ports = PortFilters(containers, enforcer, "tulle", lambda _: Project())
         ports._written["broken"] = Mock()  # outdated
         core = Mock(rpc=Mock(call_others=AsyncMock(return_value={})), runner=Mock(saved=AsyncMock()))
         self._commands = PolicyCommands(core, enforcer, Mock(), ports, AsyncMock())
@@ -66,7 +67,9 @@ async def test_an_error_in_its_container_changes_nothing(
     monkeypatch: pytest.MonkeyPatch, replicas: str
 ) -> None:
     site = Site(monkeypatch)
-    with pytest.raises(UserError, match="cannot be applied to the published ports: no memory"):
+    with pytest.raises(
+        UserError, match="cannot be applied to the published ports and other networks: no memory"
+    ):
         await site.add_rule(replicas)
     assert not site.stored.all()
     assert not site.filters.get("good")
