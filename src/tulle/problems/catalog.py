@@ -471,10 +471,37 @@ class Code(Enum):
     )
     SECOND_COPY = (
         Severity.ERROR,
-        "A Compose service runs here although another host has its data, so this container has no DNS names"
-        " and accepts no connections.",
-        "Remove the container with `--scale SERVICE=0`. If this host has the right data, run `tulle project"
-        " claim PROJECT SERVICE`.",
+        "A Compose service runs here although its data is not this host's, so this container has no DNS names"
+        " and no connections.",
+        "Stop the container. If this host has the right data, run `tulle project claim PROJECT SERVICE`.",
+    )
+    STALE_VOLUME = (
+        Severity.ERROR,
+        "A container uses an empty or frozen copy of another host's volume, and is not cut off: it has no"
+        " tulle network, or ran like that before the upgrade.",
+        "Stop the container, and start its service on the host with the data.",
+    )
+    SEPARATE_VOLUME = (
+        Severity.WARNING,
+        "A service with its own data on this host also mounts a volume of another host, and gets a separate"
+        " copy of it.",
+        "If the services must see the same files, run them on one host. Otherwise give each its own volume.",
+    )
+    DATA_LOST = (
+        Severity.ERROR,
+        "A host has left the cluster with the data of a service, so no other host starts that service.",
+        "Restore the data on a host, and run `tulle project claim PROJECT SERVICE` there. To start without"
+        " it, run `tulle project release PROJECT SERVICE`.",
+    )
+    SERVICE_REFUSED = (
+        Severity.WARNING,
+        "This host refuses a service because of its data, and no other host has a container of it.",
+        "Start the service on the host with its data.",
+    )
+    OUTDATED_COPY = (
+        Severity.INFO,
+        "Another host's copy of a service's data has replaced this host's, so no container starts with it.",
+        "Delete the volume when you no longer need it. `tulle project claim PROJECT SERVICE` uses it again.",
     )
     PODMAN_UNREADABLE = (
         Severity.WARNING,

@@ -25,6 +25,9 @@ KNOWN = (ALLOW, PUBLISH, REPLICATED, SINGLE_ADDRESS, CONSTRAINTS)
 
 _COMPOSE, _SWARM = "com.docker.compose.", "com.docker.swarm."
 PROJECT, SERVICE = f"{_COMPOSE}project", f"{_COMPOSE}service"
+_HOOK = f"{_COMPOSE}hook"
+"""Since 5.3, Compose runs a ``pre_start`` hook in a container with its service's labels and aliases."""
+_KAMAL = "service"
 _PREFIX = "tulle"
 _YES, _NO = ("true", "yes", "on", "1", ""), ("false", "no", "off", "0")
 _SWITCH = dict.fromkeys(_YES, True) | dict.fromkeys(_NO, False)
@@ -40,7 +43,8 @@ class Labels(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     undecided label means that the container's labels could not be read at all.
 
     ``service`` is the name that all replicas share, ``project`` its Compose project; "" without one.
-    ``one_off``: the container was made by ``compose run``. ``directory``: where its Compose project is.
+    ``one_off``: the container was made by ``compose run``, or for a hook such as ``pre_start``. ``directory``
+    and ``files``: where its Compose project is. ``kamal_service``: the label ``service``, which Kamal sets.
     """
 
     own: Mapping[str, str] = {}
@@ -52,13 +56,15 @@ class Labels(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     project: str = ""
     one_off: bool = False
     directory: str = ""
+    files: str = ""
+    kamal_service: str = ""
 
     @classmethod
     def unread(cls, merged: Mapping[str, str]) -> Labels:
         """The labels before the image is read. It need not be, unless a label could matter to tulle."""
         declared = _declarations(merged)
         if not declared and not any(key.startswith((_COMPOSE, _SWARM)) for key in merged):
-            return cls()
+            return cls(kamal_service=merged.get(_KAMAL, ""))
         return cls(undecided=declared, pending=True)
 
     @classmethod
@@ -78,13 +84,15 @@ class Labels(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         image = set(map(_comparable, of_image))
         own = {key: value for key, value in merged.items() if _comparable((key, value)) not in image}
         inherited = {key: value for key, value in merged.items() if key not in own}
-        labels = cls(own=_declarations(own), inherited=_declarations(inherited))
+        labels = cls(
+            own=_declarations(own), inherited=_declarations(inherited), kamal_service=merged.get(_KAMAL, "")
+        )
         if SERVICE in merged and any(key.startswith(_COMPOSE) for key in own):
             return msgspec.structs.replace(
                 labels.with_directory(merged),
                 service=merged[SERVICE],
                 project=merged.get(PROJECT, ""),
-                one_off=merged.get(f"{_COMPOSE}oneoff", "").lower() == "true",
+                one_off=merged.get(f"{_COMPOSE}oneoff", "").lower() == "true" or _HOOK in own,
             )
         if any(key.startswith(_SWARM) for key in own):
             return msgspec.structs.replace(labels, service=merged.get(f"{_SWARM}service.name", ""))
@@ -92,7 +100,8 @@ class Labels(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
     def with_directory(self, merged: Mapping[str, str]) -> Labels:
         """Add the project's directory, which the labels that 0.15 has stored lack."""
-        return msgspec.structs.replace(self, directory=merged.get(f"{PROJECT}.working_dir", ""))
+        directory, files = (merged.get(f"{PROJECT}.{key}", "") for key in ("working_dir", "config_files"))
+        return msgspec.structs.replace(self, directory=directory, files=files)
 
     def is_on(self, key: str) -> bool | None:
         """The value of an own label that is true or false; None if it is invalid."""

@@ -36,8 +36,8 @@ def test_a_second_start_is_refused_while_the_owner_keeps_the_data(joined: list[E
     start_db(first, "shop")
     wait_owners(joined, "shop", first)
     refusal = try_db(second, "shop").stderr
-    ways_out = "--scale db=0", "-p NAME", ":ro", "tulle.replicated=true", "tulle project claim shop db"
-    for part in (f"{REFUSED} {first.host.short} (the volume shop_data)", *ways_out):
+    remedies = "-p NAME", "tulle.replicated=true", "tulle project claim shop db"
+    for part in (f"{REFUSED} {first.host.short} (the volume shop_data)", *remedies):
         assert part in refusal
     start_web(second, "shop")
     wait_served_by([second], "shop", first)
@@ -61,18 +61,18 @@ def test_what_is_meant_to_run_on_several_hosts_starts(joined: list[Engine], tmp_
     assert f"the directory {tmp_path}" in try_service(second, "many", "db", *directory).stderr
     for options in (
         (*directory, "--label=tulle.replicated=true"),
-        (*directory, "--label=com.docker.compose.oneoff=True"),
+        ("--volume", f"{tmp_path}:/app/logs"),
         ("--volume", f"{tmp_path}:/data:ro"),
         ("--volume", f"{tmp_path}/settings:/settings", "--volume", "/var/log:/logs"),
     ):
         assert try_service(second, "many", "db", *options).returncode == 0, options
     assert owners(second, "many") == [first.host.short]
-    assert try_service(second, "many", "db", *directory, "--hostname=db2").returncode == 0
-    wait_owners(joined, "many", first, second)
+    for option in ("--hostname=db2", "--label=com.docker.compose.oneoff=True"):
+        assert REFUSED in try_service(second, "many", "db", *directory, option).stderr, option
 
 
 def test_a_busy_daemon_refuses_a_second_copy_with_a_hostname(joined: list[Engine]) -> None:
-    """The host name is part of the claim, and this start comes before the daemon's first inspection."""
+    """This start comes before the daemon's first inspection."""
     first, second = joined
     create_network("busy", first, second)
     start_db(first, "busy", "--hostname=db")
@@ -133,6 +133,8 @@ def test_a_move_needs_no_owner_and_cuts_off_its_copy(lab: Lab) -> None:
             pooled.recv(100)
     with pytest.raises(ConnectionRefusedError):
         old.host.inside(connect)
+    web = old.inside("shop-web-1", "hostname", "-i").split()[0]
+    assert not old.inside("shop-db-1", "sh", "-c", f"echo job | timeout 2 nc {web} 5432", check=False)
     old.host.stop()
     assert databases_of_web(old, "shop") <= {new.host.short, "none"}, "Docker's resolver knows the local copy"
 
@@ -170,10 +172,12 @@ def test_a_host_with_data_that_starts_too_late_is_told_to_claim_it(joined: list[
     start_db(empty, "late")
     wait_owners(joined, "late", empty)
     real.docker("wait", "import")
-    assert "this host has data too" in try_db(real, "late").stderr
+    refusal = try_db(real, "late").stderr
+    assert "There are files in the volume late_data here too" in refusal
+    assert "copy" not in refusal
 
 
-def test_a_claim_outlasts_the_peer_id_but_not_the_removal_of_its_host(lab: Lab) -> None:
+def test_a_claim_outlasts_the_peer_id_and_the_removal_of_its_host(lab: Lab) -> None:
     other, owner = both = joined_engines(lab, 2)
     create_network("shop", other, owner)
     start_web(other, "shop")
@@ -195,6 +199,9 @@ def test_a_claim_outlasts_the_peer_id_but_not_the_removal_of_its_host(lab: Lab) 
 
     lab.partition([other.host], [owner.host])
     wait_until(lambda: other.host.tulle("host", "rm", "--force", owner.host.short), 60)
+    assert "which has left the cluster" in try_db(other, "shop").stderr
+    with followed(Code.DATA_LOST, other.host.report) as advice:
+        advice.run(other.host, "tulle project release")
     start_db(other, "shop")
     lab.heal()
     owner.host.stop()

@@ -24,7 +24,8 @@ def test_a_second_start_is_refused_until_the_service_moves(lab: Lab) -> None:
     wait_owners(second, first)
     with pytest.raises(CommandFailed, match=rf"{REFUSED} {first.short} \(the volume shop_data\)"):
         second.start_container("shop_db_1", *DB)
-    second.start_container("shop_db_tmp1", *DB)  # as from `podman-compose run`
+    with pytest.raises(CommandFailed, match="one-off container"):
+        second.start_container("shop_db_tmp1", *DB)  # as from `podman-compose run`
 
     second.tulle("project", "claim", "shop", "db")
     second.podman("start", "shop_db_1")

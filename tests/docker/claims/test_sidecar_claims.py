@@ -35,5 +35,5 @@ def test_a_second_sidecar_with_data_is_cut_off_and_stops_the_next_start(joined: 
     second.docker("stop", "pod-db-1", "pod-web-1")
     refusal = second.docker("start", "pod-web-1", check=False).stderr
     assert f"the service db of pod {REFUSED} {first.host.short}" in refusal
-    second.docker("rm", "pod-db-1")  # as --scale db=0 does
+    second.docker("rm", "pod-db-1")
     wait_until(lambda: second.docker("start", "pod-web-1", check=False).returncode == 0)

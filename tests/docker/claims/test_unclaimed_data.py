@@ -73,6 +73,11 @@ def test_a_directory_is_remembered_when_its_project_leaves_its_bridge(
     for engine in joined:
         run_on_bridge(engine, "both", "--volume=both_data:/data")
     create_network("both", empty, real)
+    for engine in joined:
+        wait_until(
+            lambda engine=engine: "here too" in try_db(engine, "both").stderr, what="tulle does not guess"
+        )
+    empty.host.tulle("project", "claim", "both", "db")
     start_db(empty, "both")
 
 

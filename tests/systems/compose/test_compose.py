@@ -111,14 +111,20 @@ def test_a_second_database_is_refused(program: str, joined: list[Engine], tmp_pa
     compose(program, first, "store", text, "up", "--detach")
     second.wait_network("store_default")
     wait_until(lambda: second.host.tulle("project", "ls").count("store") == 2)
-    remedies: list[str] = []
     for service, mount in (("db", "the volume at /var/lib/data"), ("files", f"the directory {tmp_path}")):
         with pytest.raises(CommandFailed) as refused:
             compose(program, second, "store", text, "up", "--detach", service)
         assert f"has its data on {first.host.short} ({mount})" in refused.value.stderr
-        remedies += re.findall(r"`docker compose up -d (.*?)`", refused.value.stderr)[0].split()
-    compose(program, second, "store", text, "up", "--detach", *remedies)
-    assert second.api("GET", "/containers/store-db-1/json")[0] == 404
+    with pytest.raises(CommandFailed) as refused:
+        compose(program, second, "store", text, "up", "--detach")
+    compose(
+        program,
+        second,
+        "store",
+        text,
+        *re.findall(r"`docker compose (.*?)`", refused.value.stderr)[0].split(),
+    )
+    assert not second.inspect("store-db-1")["State"]["Running"]
     wait_until(lambda: second.inside("store-web-1", "ping", "-c1", "-W1", "db"))
 
     (migration,) = re.findall(r"run a migration.*?`docker compose (run .*?) COMMAND`", PAGE.read_text())

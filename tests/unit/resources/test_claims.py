@@ -1,17 +1,23 @@
 """Which of several hosts' claims are in effect."""
 
+from collections.abc import Iterable
 from itertools import permutations
 from typing import Any
 
 import pytest
 
 from tulle.mesh.peername import PeerName
-from tulle.resources.containers.claims import next_generation, owners, winner
+from tulle.resources.containers.claims import next_generation, winner
+from tulle.resources.containers.data_owners import DataOwners
 from tulle.resources.containers.record import Claim, ClaimKind
 
 
 def claim(host: int, **fields: Any) -> Claim:
     return Claim(host=PeerName(host), kind=ClaimKind.DATA, project="shop", subject="db", **fields)
+
+
+def owners(claims: Iterable[Claim]) -> list[Claim]:
+    return DataOwners(claims, set()).standing
 
 
 @pytest.mark.parametrize(
@@ -32,9 +38,9 @@ def claim(host: int, **fields: Any) -> Claim:
 def test_all_hosts_find_the_same_owners(claims: list[Claim], expected: list[int]) -> None:
     for order in permutations(claims):
         assert [owner.host for owner in owners(order)] == expected
-        assert winner(order) == next(iter(owners(order)), None)
 
 
 def test_a_move_beats_first_starts_that_are_not_known_yet() -> None:
     moved = claim(2, generation=next_generation([claim(3, generation=0)]))
     assert owners([moved, claim(1, has_older_data=True, tenure=9)]) == [moved]
+    assert winner([moved, claim(1, tenure=9)]) == moved

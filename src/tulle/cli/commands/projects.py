@@ -1,4 +1,8 @@
-"""The commands ``project ls`` and ``project claim``, about who owns data and published ports."""
+"""The commands ``project ls``, ``claim`` and ``release``, about who owns data and published ports."""
+
+import shlex
+import sys
+from typing import Any
 
 import click
 
@@ -12,6 +16,7 @@ from tulle.cli.session import (
     say_result,
     say_table,
 )
+from tulle.errors import UserError
 
 
 @click.command()
@@ -29,14 +34,31 @@ def list_claims(session: Session, as_json: bool) -> None:
         return
     rows = [
         (
-            claim["project"],
+            claim["project"] or "-",
             claim["service"] or "-",
-            claim["host"] + ("" if claim["reachable"] else " (unreachable)"),
+            claim["host"] + _state_of_host(claim),
             f"port {claim['detail']}" if claim["kind"] == "port" else claim["detail"] or "-",
         )
         for claim in response["claims"]
     ]
     say_table([("PROJECT", "SERVICE", "HOST", "CLAIMED"), *rows])
+
+
+def _state_of_host(claim: dict[str, Any]) -> str:
+    if claim.get("lost"):
+        return " (left; the data is lost)"
+    return "" if claim["reachable"] else " (unreachable)"
+
+
+def note_lost_data(session: Session) -> None:
+    """List the data whose hosts have left the cluster, after a command that removes a host."""
+    for lost in (claim for claim in session.client.get_json("claims")["claims"] if claim.get("lost")):
+        subject = shlex.join((lost["project"], lost["service"]))
+        note(
+            f"warning: the data of {lost['service']} of {lost['project']} ({lost['detail']}) was on"
+            f" {lost['host']}, so no host starts that service now. Restore it on a host, and run `tulle"
+            f" project claim {subject}` there; or run `tulle project release {subject}` to start without it"
+        )
 
 
 @click.command()
@@ -49,21 +71,35 @@ def list_claims(session: Session, as_json: bool) -> None:
     metavar="PORT",
     help="Give this published port to the project, such as 443 or 53/udp. Can be repeated.",
 )
+@click.option("-y", "--yes", is_flag=True, help="Do not ask, even if this host has no files of a service.")
 @json_option()
 @pass_session
 def claim(
-    session: Session, project: str, services: tuple[str, ...], ports: tuple[str, ...], as_json: bool
+    session: Session,
+    project: str,
+    services: tuple[str, ...],
+    ports: tuple[str, ...],
+    yes: bool,
+    as_json: bool,
 ) -> None:
     """Make this host the owner of each SERVICE of a Compose PROJECT, even if its owner is unreachable.
 
-    This copies no data. The previous owner can no longer start the service, and a container that still runs
-    there loses its DNS names and its connections.
+    This copies no data. The previous owner's copy is outdated from then on, and the containers that still use
+    it lose their DNS names and their connections. On a terminal, the command asks first if the service runs
+    there and has no files here.
 
     With --port, the project that has the port keeps serving it until PROJECT has a ready backend.
 
     Without either, confirm that a project with a generic name is the same project as on the other hosts.
     """
-    result = session.client.post("claims", body={"project": project, "services": services, "ports": ports})
+    body = {"project": project, "services": services, "ports": ports}
+    if (
+        services
+        and not yes
+        and all(stream is not None and stream.isatty() for stream in (sys.stdin, sys.stderr))
+    ):
+        _confirm_empty_start(session.client.post("claims", body=body | {"preview": True}))
+    result = session.client.post("claims", body=body)
     if as_json:
         say_result(result["changed"], {"previous": result["previous"]})
         return
@@ -74,12 +110,57 @@ def claim(
     if not services and not ports:
         inform(f"{project} can start here")
     for loser in sorted({each["project"] for each in result["previous"] if each["kind"] == "port"}):
-        inform(f"{loser} keeps serving until {project} has a ready backend")
+        inform(f"{loser or 'the present container'} keeps serving until {project} has a ready backend")
     for previous in (each for each in result["previous"] if each["kind"] != "port"):
         service, host = previous["service"], previous["host"]
         if previous["reachable"]:
             inform(f"{host} no longer serves {service}; its data stays there, and was not copied")
-        else:
+        elif not previous.get("lost"):
             note(
                 f"warning: {host} is unreachable, and may serve {service} to its own clients until it is back"
             )
+    for reader in result.get("readers", ()):
+        note(f"warning: {reader} mounts the outdated copy; start that service here instead")
+
+
+def _confirm_empty_start(preview: dict[str, Any]) -> None:
+    """Raise UserError unless the user accepts that an empty copy replaces a running service."""
+    losers = [each for each in preview["previous"] if each["service"] in preview["empty"]]
+    for loser in losers:
+        note(f"{loser['service']} runs on {loser['host']} ({loser['detail']}), and has no files here")
+    if losers and not click.confirm("cut it off, and continue with empty data?", err=True):
+        raise UserError("nothing was changed")
+
+
+@click.command()
+@click.argument("project")
+@click.argument("services", nargs=-1, metavar="[SERVICE]...")
+@click.option(
+    "--port",
+    "ports",
+    multiple=True,
+    metavar="PORT",
+    help="Free this published port of the project, such as 443 or 53/udp. Can be repeated.",
+)
+@json_option()
+@pass_session
+def release(
+    session: Session, project: str, services: tuple[str, ...], ports: tuple[str, ...], as_json: bool
+) -> None:
+    """End the claim on each SERVICE of a Compose PROJECT, so that any host may start it, even without data.
+
+    This deletes no data, and works on any host, even if the owner is off or has left. It refuses while the
+    owner runs the service. The owner's copy becomes outdated when another host starts the service.
+
+    Without a service or --port, end the claims on a project's generic name.
+    """
+    body = {"project": project, "services": services, "ports": ports}
+    released = session.client.post("claims", "release", body=body)["released"]
+    if as_json:
+        say_result(True, {"released": released})
+        return
+    for each in released:
+        subject = f"port {each['detail']}" if each["kind"] == "port" else each["service"] or "the name"
+        inform(f"{each['host']} no longer owns {subject} of {project}")
+        if each["service"] and not each["reachable"] and not each["lost"]:
+            note(f"warning: {each['host']} is unreachable, and may serve {subject} until it is back")

@@ -16,7 +16,7 @@ from tulle.daemon.state.migration import OLD_KINDS, migrate
 from tulle.daemon.state.password_mark import saved_salt
 from tulle.errors import StorageError
 from tulle.events import Save
-from tulle.features.claims.inheritance import CLONES
+from tulle.features.claims.stored import CLONES, OWN_CLAIMS
 from tulle.features.membership.ephemeral.stored_token import TOKEN_RECORD
 from tulle.features.membership.joining import MEMBERSHIP_KINDS, is_stranded, return_to_former
 from tulle.features.policy.store import StoredPolicy
@@ -46,6 +46,7 @@ KINDS = (
     *MEMBERSHIP_KINDS,
     TOKEN_RECORD,
     CLONES,
+    OWN_CLAIMS,
     RecordKind(
         "daemon",
         lambda record: saved_name([record]),

@@ -1,79 +1,104 @@
 """Plugs the claims into the daemon's starts of containers, records, routes and status."""
 
+from collections.abc import Iterable
+
 from msgspec import structs
 
 from tulle.core.containers.inventory import ContainerInfo
 from tulle.core.core import Core
-from tulle.core.feature import Feature, Routes
+from tulle.core.feature import Feature, Routes, start_refusal
 from tulle.features.claims import refusals
+from tulle.features.claims.commands import ProjectCommands
 from tulle.features.claims.ledger import Ledger
+from tulle.features.claims.observer import Observer
 from tulle.features.claims.own_claims import OwnClaims
 from tulle.features.claims.routes import ClaimRoutes
 from tulle.features.claims.second_copies import SecondCopies
-from tulle.features.claims.subjects import data_holders
-from tulle.features.claims.takeover import Takeovers
-from tulle.features.claims.unclaimed_data import UnclaimedData
+from tulle.features.claims.status import ClaimStatus
+from tulle.features.claims.subjects import project_of
+from tulle.host.containers.local_data import DataMount
 from tulle.networks.endpoints import Change
 from tulle.node.node_events import ContainersChanged, HostsChanged
 from tulle.problems import Problem
+from tulle.resources.containers.data_owners import Obstacle
+from tulle.resources.containers.observations import LocalContainer
 from tulle.resources.containers.record import ContainerRecord
 
 
 class Claims(Feature):
     def __init__(self, core: Core) -> None:
-        self._inventory, self._ledger = core.inventory, Ledger(core.runner.node)
-        self._own = OwnClaims(core, self._ledger, lambda: self._copies.update())
-        self._copies: SecondCopies = SecondCopies(
-            core, self._ledger, self._own, core.container_records.refresh
-        )
-        self._unclaimed = UnclaimedData(core, self._ledger)
-        self._takeovers = Takeovers(core.runner, self._ledger, self._own)
-        core.runner.subscribe(ContainersChanged, self._records_changed)
+        self._core, self._inventory, self._ledger = core, core.inventory, Ledger(core.runner.node)
+        self._observer = Observer(core, self._ledger)
+        self._copies = SecondCopies(core, self._ledger, self._observer, core.container_records.refresh)
+        self._own = OwnClaims(core, self._ledger, self._observer, self._copies.update)
+        self._status = ClaimStatus(core, self._ledger, self._observer, self._copies)
+        self._commands = ProjectCommands(core.runner, self._ledger, self._observer, self._own)
+        core.runner.subscribe(ContainersChanged, lambda _: self._own.containers_changed())
         core.runner.subscribe(HostsChanged, lambda _: self._own.hosts_changed())
+        core.inventory.volume_listeners.append(self._volumes_listed)
 
     def routes(self) -> Routes:
-        return ClaimRoutes(self._takeovers).routes()
+        return ClaimRoutes(self._commands).routes()
 
     async def start(self) -> None:
         await self._own.start()
         self._copies.start()
-        self._unclaimed.start()
 
     def refuses_start(self, container: ContainerInfo) -> str:
+        project = project_of(container)
+        if not project or not self._ledger.of(project).claims:
+            return ""
+        if reason := refusals.name_in_use(container, self._ledger):
+            return reason
+        if (blocked := self._blocked(container)) is None:
+            return ""
+        siblings = self._observer.containers(project)
+        return refusals.data_elsewhere(
+            container, *blocked, siblings, self._startable(container), self._ledger
+        )
+
+    def _blocked(self, container: ContainerInfo) -> tuple[LocalContainer, Obstacle] | None:
         """Docker asks no driver when a sidecar starts. But Compose creates all containers before it starts
         the first, so the container whose network the sidecar would use is refused instead."""
-        if not container.labels.project or container.id in self._own.upgraded:
-            return ""
-        holders = (
-            structs.replace(holder, hostname=container.hostname)  # a sidecar gets it when it starts
-            for holder in data_holders(container, self._inventory)
-            if holder.id not in self._own.upgraded
-        )
-        reasons = (refusals.data_elsewhere(holder, self._ledger) for holder in holders)
-        return refusals.name_in_use(container, self._ledger) or next(filter(None, reasons), "")
+        project = project_of(container)
+        owners, siblings = self._ledger.of(project), self._observer.containers(project)
+        sidecars = [] if self._copies.shields_sidecars(container) else self._inventory.sidecars_of(container)
+        for local in map(self._observer.current, (container, *sidecars)):
+            obstacle = owners.refusal(self._ledger.me, local, siblings)
+            if obstacle is not None and not self._observer.is_tolerated(local):
+                return local, obstacle
+        return None
+
+    def _startable(self, refused: ContainerInfo) -> list[str]:
+        """The services that Compose has created here, and that may start."""
+        allowed, blocked = set[str](), {refused.labels.service}
+        other_refusal = start_refusal([feature for feature in self._core.features if feature is not self])
+        for local in self._observer.containers(project_of(refused)):
+            if not local.is_one_off and (container := self._inventory.get(local.id)) is not None:
+                owner = self._inventory.network_owner(container) or container
+                (blocked if self._blocked(owner) or other_refusal(owner) else allowed).add(local.service)
+        return sorted(allowed - blocked)
 
     def complete_record(self, container: ContainerInfo, record: ContainerRecord) -> ContainerRecord:
-        is_copy = record.runs and self._copies.is_cut_off(container)
-        return structs.replace(record, is_second_copy=True) if is_copy else record
+        if not record.runs or not (project_of(container) or self._inventory.sidecars_of(container)):
+            return record
+        read = (mount.volume for mount in container.other_mounts or () if mount.is_named_volume)
+        return structs.replace(record, is_second_copy=self._copies.is_cut_off(container), volumes=tuple(read))
 
     def container_changed(self, before: ContainerInfo | None, after: ContainerInfo | None) -> None:
-        self._own.container_changed(before, after)
-        if after is not None and after.runs and self._copies.owners_elsewhere(after):
-            self._copies.update()
-        if after is None or not (after.runs and self._inventory.endpoints_of(after)):  # else it claims
-            self._unclaimed.container_changed(before, after)
+        self._own.request(*self._observer.container_changed(before, after))
+        self._own.containers_changed()
+        if after is not None and after.runs and self._copies.obstacle(after):
+            self._copies.update(project_of(after))
 
     def endpoint_changed(self, change: Change) -> None:
         """Podman describes a container before it has an endpoint, and Docker afterwards."""
-        container = self._inventory.of(change.endpoints[-1])
-        if container is not None and container.labels.project:
-            self.container_changed(container, container)
+        if (container := self._inventory.of(change.endpoints[-1])) is not None:
+            for each in filter(project_of, (container, *self._inventory.sidecars_of(container))):
+                self.container_changed(each, each)
 
-    def _records_changed(self, event: ContainersChanged) -> None:
-        if event.claims:
-            self._own.check.request()
-            self._unclaimed.claims_changed()
-            self._copies.update()
+    def _volumes_listed(self, volumes: Iterable[tuple[str, DataMount]]) -> None:
+        self._own.request(*self._observer.volumes_listed(volumes))
 
     def problems(self) -> list[Problem]:
-        return self._copies.problems()
+        return self._status.problems()

@@ -1,32 +1,29 @@
-"""Cuts off the containers that run although another host owns their service."""
+"""Cuts off the containers that run although their data is not this host's."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 
 from tulle.core.containers.inventory import ContainerInfo, RunState
 from tulle.core.core import Core
 from tulle.errors import UserError
 from tulle.features.claims.ledger import Ledger
-from tulle.features.claims.own_claims import OwnClaims
-from tulle.features.claims.subjects import data_holders, data_subject
+from tulle.features.claims.observer import Observer
+from tulle.features.claims.subjects import project_of
 from tulle.host.concurrency.checks import Check
 from tulle.host.containers import netns_lookup
 from tulle.host.containers.inbound_block import set_blocked
-from tulle.mesh.peername import format_name
-from tulle.names.short_names import some_of
 from tulle.networks.endpoints import Container
-from tulle.problems import Code, Problem, limited
-from tulle.resources.containers.record import Claim
-
-MAX_PROBLEMS = 10
+from tulle.resources.containers.data_owners import Obstacle
 
 
 class SecondCopies:
     """Blocks their connections. ``refresh`` rebuilds a container's record, which withdraws its names."""
 
-    def __init__(self, core: Core, ledger: Ledger, own: OwnClaims, refresh: Callable[[str], None]) -> None:
+    def __init__(
+        self, core: Core, ledger: Ledger, observer: Observer, refresh: Callable[[str], None]
+    ) -> None:
         self._core, self._inventory = core, core.inventory
-        self._ledger, self._own, self._refresh = ledger, own, refresh
-        self._copies: dict[str, ContainerInfo] = {}
+        self._ledger, self._observer, self._refresh = ledger, observer, refresh
+        self._copies: dict[str, dict[str, ContainerInfo]] = {}  # by project and ID
         self._blocked: dict[str, Container] = {}
         """By namespace ID."""
         self._maybe_blocked: dict[str, Container] = {}
@@ -34,45 +31,55 @@ class SecondCopies:
         self.check = Check("the block of second copies", self._reconcile)
 
     def start(self) -> None:
-        self._maybe_blocked = self._namespaces([each for each in self._inventory if each.data])
+        with_data = (each for each in self._inventory if each.data or each.other_mounts or each.is_data_store)
+        self._maybe_blocked = self._namespaces(with_data)
         self._core.runner.spawn(self.check.run())
 
-    def owners_elsewhere(self, container: ContainerInfo) -> list[Claim]:
-        """The claims that make a container a second copy."""
-        if container.network_of:
-            owner = self._inventory.network_owner(container)
-            if owner is None or data_subject(owner) is not None:  # then the owner's claim applies to both
-                return []
-        subject = data_subject(container)
-        if subject is None or container.id in self._own.upgraded:
-            return []
-        return self._ledger.owners_elsewhere(subject)
+    def obstacle(self, container: ContainerInfo) -> Obstacle | None:
+        """What makes a container a second copy if it runs."""
+        if not (project := project_of(container)) or not self._ledger.of(project).claims:
+            return None
+        local = self._observer.current(container)
+        if self._observer.is_tolerated(local):
+            return None
+        if container.network_of and self.shields_sidecars(self._network_owner(container)):
+            return None
+        return self._ledger.of(project).obstacle(self._ledger.me, local)
+
+    def shields_sidecars(self, container: ContainerInfo) -> bool:
+        """Whether this host owns a container's service, so that no sidecar may keep it from its clients.
+
+        Clients reach a sidecar (``network_mode: service:NAME``) by that container's names and addresses.
+        """
+        return self._ledger.of(project_of(container)).is_owner(self._ledger.me, container.labels.service)
 
     def is_cut_off(self, container: ContainerInfo) -> bool:
         """Whether a running container, or a sidecar that clients reach through it, is a second copy."""
-        holders = data_holders(container, self._inventory)
-        return any(each.state is not RunState.STOPPED and self.owners_elsewhere(each) for each in holders)
+        members = container, *self._inventory.sidecars_of(container)
+        return any(each.state is not RunState.STOPPED and self.obstacle(each) for each in members)
 
-    def update(self) -> None:
-        """Follow a change of the claims or of the containers."""
-        self._find_copies()
-        if self._copies or self._blocked:
+    def update(self, project: str) -> None:
+        """Follow a change of a project's claims or containers."""
+        local = (each for each in self._observer.containers(project) if each.runs and each.uses_tulle)
+        running = filter(None, (self._inventory.get(each.id) for each in local))
+        before, copies = (
+            self._copies.pop(project, {}),
+            {each.id: each for each in running if self.obstacle(each)},
+        )
+        if copies:
+            self._copies[project] = copies
+        for container_id in before.keys() ^ copies.keys():
+            self._refresh(self._network_owner(copies.get(container_id) or before[container_id]).id)
+        if copies or before:
             self.check.request()
 
-    def _find_copies(self) -> None:
-        running = (container for subject in self._own.containers for container in self._own.running(subject))
-        before, self._copies = (
-            self._copies,
-            {each.id: each for each in running if self.owners_elsewhere(each)},
-        )
-        for container_id in before.keys() ^ self._copies.keys():
-            copy = self._copies.get(container_id) or before[container_id]
-            self._refresh(self._network_owner(copy).id)
+    def all(self) -> list[ContainerInfo]:
+        return [container for copies in self._copies.values() for container in copies.values()]
 
     def _network_owner(self, container: ContainerInfo) -> ContainerInfo:
         return self._inventory.network_owner(container) or container
 
-    def _namespaces(self, containers: list[ContainerInfo]) -> dict[str, Container]:
+    def _namespaces(self, containers: Iterable[ContainerInfo]) -> dict[str, Container]:
         endpoints = (
             endpoint
             for each in map(self._network_owner, containers)
@@ -81,8 +88,7 @@ class SecondCopies:
         return {each.container.namespace: each.container for each in endpoints if each.container.reference}
 
     async def _reconcile(self) -> None:
-        self._find_copies()
-        wanted = self._namespaces(list(self._copies.values()))
+        wanted = self._namespaces(self._inventory.get(each.id) or each for each in self.all())
         for namespace in wanted.keys() - self._blocked.keys():
             await _set_blocked(wanted[namespace], True)
             self._blocked[namespace] = wanted[namespace]
@@ -90,27 +96,6 @@ class SecondCopies:
             for namespace in known.keys() - wanted.keys():
                 await _set_blocked(known[namespace], False)
                 del known[namespace]
-
-    def problems(self) -> list[Problem]:
-        found = []
-        for container in sorted(self._copies.values(), key=lambda each: each.name):
-            if owners := self.owners_elsewhere(container):
-                service, project = container.labels.service, container.labels.project
-                hosts = some_of(self._ledger.host_names(owners))
-                cut_off = self._network_owner(container).shown if container.network_of else "it"
-                facts = (
-                    f"{container.shown} is a second copy of the service {service} of {project}, whose data"
-                    f" is on {hosts}, so {cut_off} has no DNS names and accepts no connections"
-                )
-                remedy = (
-                    f"run `docker compose up -d --scale {service}=0` here, which keeps its volumes; or, if"
-                    f" this host has the right data, run `tulle project claim {project} {service}`"
-                )
-                peers = tuple(format_name(claim.host) for claim in owners)
-                found.append(Problem(Code.SECOND_COPY, facts, remedy, peers))
-        return limited(
-            found, MAX_PROBLEMS, "containers are second copies", "`tulle project ls` lists the owners"
-        )
 
 
 async def _set_blocked(container: Container, is_blocked: bool) -> None:

@@ -1,16 +1,17 @@
-"""Says what a container claims: the data of its service, and the name of its project if that is generic."""
+"""Translates a container of the inventory into the terms of the claims: its service and its volumes."""
 
 import re
 from functools import lru_cache
 from pathlib import PurePath
-from typing import NamedTuple
 
-from tulle.core.containers.inventory import ContainerInfo, Inventory
+from tulle.core.containers.inventory import ContainerInfo
 from tulle.host.containers.local_data import DataMount
-from tulle.networks.container_reference import is_engine_id
-from tulle.resources.containers.record import Claim, ClaimKind
+from tulle.resources.containers.observations import Access, LocalContainer, Mount
+from tulle.resources.containers.record import Storage, Volume
 from tulle.resources.labels import REPLICATED
 
+KAMAL = "kamal"
+"""The project of Kamal's accessories. Each is a service with the name of its container."""
 GENERIC_NAMES = frozenset(
     {
         *("app", "application", "apps", "code", "current", "project", "repo", "server", "source", "src"),
@@ -25,85 +26,67 @@ _DURING_UPDATE = re.compile(r"\A[0-9a-f]{12}_")
 """Compose puts this before a container's name while it replaces the container."""
 
 
-class Subject(NamedTuple):
-    """What hosts compete for. ``name`` is a claim's ``subject``."""
-
-    kind: ClaimKind
-    project: str
-    name: str = ""
-
-    @classmethod
-    def of(cls, claim: Claim) -> Subject:
-        return cls(claim.kind, claim.project, claim.subject)
-
-    @property
-    def service(self) -> str:
-        return self.name.partition(" ")[0]
+def project_of(container: ContainerInfo) -> str:
+    """Empty if no claim applies to the container."""
+    return KAMAL if container.is_accessory else container.labels.project
 
 
-def data_subject(container: ContainerInfo) -> Subject | None:
-    """None unless it is a Compose service with local data that is meant to exist once.
+def has_generic_name(container: ContainerInfo) -> bool:
+    return container.labels.project in GENERIC_NAMES and bool(container.labels.directory)
 
-    The members of a clustered server differ in their container name or host name, so these are part of it.
-    """
+
+def local_container(container: ContainerInfo) -> LocalContainer:
+    """A container as its runtime has described it. ``observer`` adds what has happened since."""
+    labels, subject = container.labels, _subject_of(container)
+    service, is_replicated = subject.partition(" ")[0], bool(labels.is_on(REPLICATED))
+    writes = Access.SCRATCH if is_replicated else Access.WRITES
+    mounts = [mount_of(mount, writes, service, labels.directory) for mount in container.data or ()]
+    if container.is_data_store and not mounts:
+        inside = Volume(storage=Storage.CONTAINER, key=f"{service}:", shown="inside its container")
+        mounts.append(Mount(volume=inside, access=writes))
+    for mount in container.other_mounts or ():
+        access = Access.READS if mount.is_read_only else Access.SCRATCH
+        mounts.append(mount_of(mount, access, service, labels.directory))
+    if labels.one_off:  # as a client of its service, it would only get new, empty ones
+        mounts = [mount for mount in mounts if mount.volume.storage is not Storage.CONTAINER]
+    return LocalContainer(
+        id=container.id,
+        subject=subject,
+        mounts=tuple(mount for mount in mounts if mount.volume.key or mount.volume.path),
+        directory=labels.directory if has_generic_name(container) else "",
+        is_one_off=labels.one_off,
+        is_replicated=is_replicated,
+        has_run=container.has_run,
+    )
+
+
+def mount_of(mount: DataMount, access: Access, service: str = "", project_directory: str = "") -> Mount:
+    """The path of a directory may differ between hosts. So a directory outside the project is known only by
+    the service that writes to it."""
+    key, path = f"{service}:{mount.target}" if access is Access.WRITES else "", PurePath(mount.path)
+    if mount.is_named_volume:
+        volume = Volume(storage=Storage.NAMED, key=mount.volume, shown=f"the volume {mount.volume}")
+    elif mount.volume:
+        volume = Volume(storage=Storage.CONTAINER, key=key, shown=f"the volume at {mount.target}")
+    else:
+        is_inside = project_directory not in ("", "/") and path.is_relative_to(project_directory)
+        volume = Volume(
+            storage=Storage.DIRECTORY,
+            key=key,
+            path=str(path.relative_to(project_directory)) if is_inside else "",
+            shown=f"the directory {mount.path}",
+        )
+    return Mount(volume=volume, source=mount.path, access=access, has_files=not mount.is_empty)
+
+
+def _subject_of(container: ContainerInfo) -> str:
+    """Hosts with 0.16 compare the container name and the host name too."""
     labels = container.labels
-    if not container.data or labels.one_off or labels.is_on(REPLICATED):
-        return None
+    if container.is_accessory or labels.one_off:
+        return labels.service or container.name
     name = _chosen_name(labels.project, labels.service, container.name)
     parts = labels.service, name and f"name={name}", container.hostname and f"hostname={container.hostname}"
-    return Subject(ClaimKind.DATA, labels.project, " ".join(filter(None, parts)))
-
-
-def name_subject(container: ContainerInfo) -> Subject | None:
-    """None unless the name of its project is generic."""
-    labels = container.labels
-    is_generic = labels.project in GENERIC_NAMES and labels.directory
-    return Subject(ClaimKind.PROJECT, labels.project) if is_generic else None
-
-
-def subjects_of(container: ContainerInfo) -> list[Subject]:
-    return list(filter(None, (name_subject(container), data_subject(container))))
-
-
-def paths_of(container: ContainerInfo, subject: Subject) -> list[str]:
-    """The directories with which a container's claim ends."""
-    if subject.kind is ClaimKind.PROJECT:
-        return [container.labels.directory]
-    return [mount.path for mount in container.data or ()]
-
-
-def mount_key(service: str, mount: DataMount) -> str:
-    """What identifies a mount of a project on all hosts. The path of a directory may differ between them."""
-    return mount.volume or f"{service}:{mount.target}"
-
-
-def mounts_by_key(container: ContainerInfo) -> dict[str, DataMount]:
-    """Its local data without anonymous volumes, which no container uses again after ``down``."""
-    lasting = (mount for mount in container.data or () if mount.is_named_volume or not mount.volume)
-    return {mount_key(container.labels.service, mount): mount for mount in lasting}
-
-
-def data_holders(container: ContainerInfo, inventory: Inventory) -> list[ContainerInfo]:
-    """The containers whose data decides whether this container may serve: itself, or else its sidecars.
-
-    Clients reach a sidecar (``network_mode: service:NAME``) by this container's names and addresses.
-    """
-    if data_subject(container) is not None:
-        return [container]
-    return list(filter(data_subject, inventory.sidecars_of(container)))
-
-
-def detail_of(container: ContainerInfo, subject: Subject) -> str:
-    """For messages: the project's directory, or the mounts."""
-    if subject.kind is ClaimKind.PROJECT:
-        return container.labels.directory
-    return " and ".join(map(describe_mount, (container.data or ())[:3]))
-
-
-def describe_mount(mount: DataMount) -> str:
-    if not mount.volume:
-        return f"the directory {mount.path}"
-    return f"the volume at {mount.target}" if is_engine_id(mount.volume) else f"the volume {mount.volume}"
+    return " ".join(filter(None, parts))
 
 
 def is_named_after_directory(container: ContainerInfo) -> bool:

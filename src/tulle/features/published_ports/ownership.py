@@ -4,6 +4,8 @@ A host claims a port for a project when it runs a backend there. The start of an
 asks for the port is refused. If such a container runs anyway, as after a partition, it *waits*: it gets no
 new connections, even while the owner has no backend.
 
+Containers without a project claim their ports too, but a project's container may start and wait for those.
+
 A claim ends ``KEPT_SECONDS`` after its host's last container with that port was removed. A claim that has
 lost ends immediately, except in a handover by ``tulle project claim``: that has no gap, because the previous
 project serves until the new owner has a ready backend.
@@ -20,7 +22,7 @@ from tulle.host.concurrency.timers import Timers
 from tulle.node.hosts import Role
 from tulle.problems import Code, Problem
 from tulle.resources.channel import PublishedPort
-from tulle.resources.containers.claims import FIRST, MAX_TENURE, seconds_until_next_tenure
+from tulle.resources.containers.claims import FIRST, KEPT_SECONDS, aged
 from tulle.resources.containers.dns_records import project_label
 from tulle.resources.containers.port_owners import PortOwners, new_claim, port_in
 from tulle.resources.containers.record import BackendPort, Claim, ClaimKind, ContainerRecord
@@ -28,8 +30,8 @@ from tulle.resources.port_claims import WAITING
 from tulle.resources.port_forms import LABEL, Port, parse_ports, ports_in_label
 from tulle.resources.port_queue import InQueue, first_project, queue_of
 
-KEPT_SECONDS = 600.0
-"""Longer than a `compose down`, a pull or build, and an `up`."""
+KEPT_WITHOUT_PROJECT = 30.0
+"""Seconds for containers without a project: longer than a restart that recreates one, as with a Quadlet."""
 _PACE, _RECHECK = 0.1, 5.0
 """Seconds between two passes: at least, and at most while a claim waits for other hosts."""
 
@@ -48,7 +50,7 @@ class PortOwnership:
     @property
     def _owners(self) -> PortOwners:
         if self._cached[0] != self._channel.claims_generation:
-            self._cached = self._channel.claims_generation, PortOwners(self._channel.claims(ClaimKind.PORT))
+            self._cached = self._channel.claims_generation, PortOwners.of(self._channel)
         return self._cached[1]
 
     def container_changed(self, container_id: str, container: ContainerInfo | None) -> None:
@@ -70,7 +72,8 @@ class PortOwnership:
         project = container.labels.project
         for port in self._ports_of(container):
             if owner := self._other_owner(port, project):
-                return f"port {port} of all hosts belongs to the project {owner}; {_remedy(port, project)}"
+                remedy = self._remedy(port, project, owner)
+                return f"port {port} of all hosts belongs to the project {owner}; {remedy}"
         return ""
 
     def complete_record(self, record: ContainerRecord) -> ContainerRecord:
@@ -89,13 +92,23 @@ class PortOwnership:
         return [
             Problem(
                 Code.PORT_CONFLICT,
-                f"port {port} belongs to the project {owner.project}, so the container {record.name} gets no"
+                f"port {port} belongs to {_shown(owner.project)}, so the container {record.name} gets no"
                 " new connections there",
-                _remedy(port, record.project),
+                self._remedy(port, record.project, owner.project),
             )
             for record, port, backend in self._backends()
             if (owner := self._blocking(backend, record)) is not None
         ]
+
+    def _remedy(self, port: Port, project: str, owner: str) -> str:
+        other_port, subject = f"choose another port in the label {LABEL}", new_claim(port, project).subject
+        if project:
+            return (
+                f"{other_port}, or hand the port over with `tulle project claim {project} --port {subject}`"
+            )
+        if not owner or any(record.runs for record in self._channel.of_project(owner)):
+            return other_port
+        return f"{other_port}, or free the port with `tulle project release {owner} --port {subject}`"
 
     def _is_connected(self, container: ContainerInfo) -> bool:
         """Whether it runs on a tulle network. A Podman container counts as running while it starts."""
@@ -154,16 +167,20 @@ class PortOwnership:
         owners, in_use = self._owners, dict[str, list[Port]]()
         for container, ports in self._asking.values():
             in_use.setdefault(container.labels.project, []).extend(ports)
+        for claim in self._channel.claims(ClaimKind.PORT):
+            if claim.host == self._me and owners.endings.of(claim):
+                self._channel.release(claim)
         held = {(claim.project, claim.subject) for _, claim in owners.of_host(self._me)}
         for port, claim in owners.of_host(self._me):
             is_used = any(map(port.overlaps, in_use.get(claim.project, ())))
-            if not is_used and self._timers.is_due(("unused", claim.project, port), KEPT_SECONDS):
+            kept = KEPT_SECONDS if claim.project else KEPT_WITHOUT_PROJECT
+            if not is_used and self._timers.is_due(("unused", claim.project, port), kept):
                 self._channel.release(claim)
             else:
                 self._follow_owner(port, claim, owners.owner(port) or claim)
         for record, port, backend in self._backends():
-            claim = new_claim(port, record.project)
-            if record.project and (claim.project, claim.subject) not in held:
+            claim = owners.endings.renewed(new_claim(port, record.project))
+            if (claim.project, claim.subject) not in held:
                 self._begin(port, claim, owners.owner(port), has_queued=backend.place > 0)
 
     def _begin(self, port: Port, claim: Claim, owner: Claim | None, has_queued: bool) -> None:
@@ -195,16 +212,9 @@ class PortOwnership:
             else:
                 self._channel.release(claim)
             return
-        ranked = _with_rank(claim, owner)
-        if ranked.tenure < MAX_TENURE or ranked.generation < FIRST:
-            seconds = seconds_until_next_tenure(ranked.tenure if ranked.generation >= FIRST else 0)
-            if self._timers.is_due(("tenure", ranked), seconds):
-                ranked = structs.replace(
-                    ranked,
-                    generation=max(FIRST, ranked.generation),
-                    tenure=min(ranked.tenure + 1, MAX_TENURE),
-                )
-        self._channel.claim(ranked)
+        self._channel.claim(
+            aged(_with_rank(claim, owner), self._timers.is_due, is_in_use=True, has_contact=True)
+        )
 
 
 def _with_rank(claim: Claim, owner: Claim) -> Claim:
@@ -212,9 +222,5 @@ def _with_rank(claim: Claim, owner: Claim) -> Claim:
     return structs.replace(claim, generation=owner.generation, tenure=owner.tenure)
 
 
-def _remedy(port: Port, project: str) -> str:
-    other_port = f"choose another port in the label {LABEL}"
-    if not project:
-        return other_port
-    subject = new_claim(port, project).subject
-    return f"{other_port}, or hand the port over with `tulle project claim {project} --port {subject}`"
+def _shown(project: str) -> str:
+    return f"the project {project}" if project else "a container without a project"

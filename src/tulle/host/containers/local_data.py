@@ -1,6 +1,6 @@
 """Decides which mounts of a container are *local data*, and later whether that data still exists.
 
-Local data is a writable volume or bind-mounted directory that only this host has. Shared storage such as NFS,
+Local data is a volume or bind-mounted directory that only this host has. Shared storage such as NFS,
 single files, and the system's own directories are not. Functions that look at paths are blocking.
 """
 
@@ -11,8 +11,7 @@ import os
 import re
 import stat
 import struct
-from collections.abc import Iterable, Mapping, Sequence
-from itertools import islice
+from collections.abc import Iterable, Mapping
 from pathlib import Path, PurePath
 
 import msgspec
@@ -40,24 +39,20 @@ _MAX_ENTRIES = 100
 """Entries of a directory that are examined."""
 _PLACEHOLDERS = {".gitignore", ".gitkeep", ".keep"}
 """Files that only make Git keep an empty directory."""
-_COPY_TIME = 10.0
-"""Seconds after the creation of a volume within which the engine has copied the image's files into it."""
-_CLOCK_STEP = 1.0
-"""Seconds by which the time of a file may be rounded down."""
-_CLOCK_TICK = 0.02
-"""Seconds by which the kernel's clock for files lags, on file systems that record birth times."""
 _AT_FDCWD, _STATX_BTIME, _STATX_SIZE, _BTIME_OFFSET = -100, 0x800, 256, 80
 
 
 class DataMount(msgspec.Struct, frozen=True, omit_defaults=True):
-    """A directory of the host that a container writes to. ``volume`` is its name, or "" for a bind mount.
-    ``target`` is its path in the container. ``is_empty``: it had no data when tulle first saw the
-    container."""
+    """A directory of the host that a container mounts. ``volume`` is its name, or "" for a bind mount.
+    ``target`` is its path in the container. ``is_empty``: it had no files when tulle first saw the
+    container. ``is_from_compose``: Compose has created the volume, and not a user."""
 
     path: str
     volume: str = ""
     target: str = ""
     is_empty: bool = False
+    is_read_only: bool = False
+    is_from_compose: bool = False
 
     @property
     def is_named_volume(self) -> bool:
@@ -73,15 +68,15 @@ def volume_mount(volume: DataMount, driver: str, options: Mapping[str, str]) -> 
     return structs.replace(volume, path=options.get("device", volume.path)) if is_bind else volume
 
 
-def local_data(writable: Iterable[DataMount], project_directory: str) -> tuple[DataMount, ...]:
+def local_data(mounts: Iterable[DataMount], project_directory: str) -> tuple[DataMount, ...]:
     """The mounts that are local data. A missing path is a directory, because the engine creates one."""
     found = set()
-    for mount in writable:
+    for mount in mounts:
         # A project may be in a system directory, such as /etc/compose/shop.
         is_own = mount.volume or (
             project_directory not in ("", "/") and PurePath(mount.path).is_relative_to(project_directory)
         )
-        if not is_own and (mount.path in _SYSTEM_DIRECTORIES or _SYSTEM_TREES.match(mount.path)):
+        if not is_own and is_system_directory(mount.path):
             continue
         if _is_shared("", mount.path):  # first, because a look at it hangs while its server is down
             continue
@@ -92,16 +87,14 @@ def local_data(writable: Iterable[DataMount], project_directory: str) -> tuple[D
     return tuple(sorted(found, key=lambda mount: (mount.volume, mount.path)))
 
 
-def has_data(mount: DataMount, copied_after: float = 0.0) -> bool:
-    """Whether a mount has a file, other than those that the engine copies from the image into a new volume.
-    True if that is not known. ``copied_after``: a time of the host's clock before which it copied nothing.
-    """
-    root, status = _find(mount.path)
-    if status is None:  # the engine creates a volume with the container, but a directory only at its start
-        return bool(mount.volume)
-    born = _birth_time(root + mount.path) if mount.volume else ()
-    created = born[0] + born[1] / 1e9 if born else 0.0
-    directories, count = [root + mount.path], 0
+def is_system_directory(path: str) -> bool:
+    return path in _SYSTEM_DIRECTORIES or bool(_SYSTEM_TREES.match(path))
+
+
+def has_files(path: str) -> bool:
+    """Whether there is a file in a directory, or below it. True if that is not known."""
+    root, status = _find(path)
+    directories, count = [root + path] if status is not None else [], 0
     try:
         for directory in directories:  # the list grows during the loop
             with os.scandir(directory) as entries:
@@ -110,44 +103,16 @@ def has_data(mount: DataMount, copied_after: float = 0.0) -> bool:
                         return True
                     if entry.is_dir(follow_symlinks=False):
                         directories.append(entry.path)
-                    elif entry.name not in _PLACEHOLDERS and not _is_from_image(entry, created, copied_after):
+                    elif entry.name not in _PLACEHOLDERS:
                         return True
     except OSError as error:
-        log.debug("the content of %s is not known: %s", mount.path, error)
+        log.debug("the content of %s is not known: %s", path, error)
         return True
     return False
 
 
-def _is_from_image(file: os.DirEntry[str], volume_created: float, copied_after: float) -> bool:
-    """The copy keeps the modification time that the file has in the image, as a restored backup does."""
-    status = file.stat(follow_symlinks=False)
-    is_in_time = copied_after - _CLOCK_TICK <= status.st_ctime < volume_created + _COPY_TIME
-    return is_in_time and status.st_mtime < volume_created - _CLOCK_STEP
-
-
-def has_files_before(mounts: Sequence[DataMount], moment: float) -> bool:
-    """Whether a service had data before this time of the host's clock.
-
-    Users copy directories with settings or code to each host, beside the Compose file, so these prove
-    nothing. If a service has named volumes, only they count. Otherwise none of its directories may be new.
-    """
-    moment -= _CLOCK_STEP
-    if named := [mount for mount in mounts if mount.is_named_volume]:
-        return any(not mount.is_empty and _has_entry_before(mount, moment) for mount in named)
-    older = [mount for mount in mounts if _has_entry_before(mount, moment)]
-    others = (_find(mount.path)[1] for mount in mounts if not mount.volume and mount not in older)
-    return bool(older) and all(status is not None and status.st_ctime < moment for status in others)
-
-
-def _has_entry_before(mount: DataMount, moment: float) -> bool:
-    """Whether a directory has an entry that has not changed since before this time."""
-    try:
-        with os.scandir(_find(mount.path)[0] + mount.path) as entries:
-            times = (entry.stat(follow_symlinks=False).st_ctime for entry in islice(entries, _MAX_ENTRIES))
-            return any(changed < moment for changed in times)
-    except OSError as error:  # mostly, the engine has not created it yet
-        log.debug("the age of %s is not known: %s", mount.path, error)
-        return False
+def is_present(path: str) -> bool:
+    return _find(path)[1] is not None
 
 
 def locate(path: str) -> Location | None:

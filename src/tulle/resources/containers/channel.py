@@ -7,6 +7,7 @@ and passed on, but not returned.
 """
 
 from collections.abc import Callable, Iterable, Set
+from contextlib import suppress
 
 import msgspec
 from msgspec import structs
@@ -15,6 +16,7 @@ from tulle.errors import UserError
 from tulle.mesh.channel import Broadcast
 from tulle.mesh.gossip.numbers import is_version, next_version
 from tulle.mesh.peername import UNKNOWN_PEER, PeerName
+from tulle.resources.containers.departures import after_departure
 from tulle.resources.containers.host_entries import Entry, Update, size_of
 from tulle.resources.containers.record import Claim, ClaimKind, ContainerRecord, HostRecord
 from tulle.resources.containers.replica import MAX_HOST_BYTES, MAX_KEY_LENGTH, Replica
@@ -22,6 +24,8 @@ from tulle.resources.containers.replica import MAX_HOST_BYTES, MAX_KEY_LENGTH, R
 _HOST, _CONTAINER, _CLAIM = "h", "c", "o"
 MIN_TOMBSTONES = 64
 """A host raises its floor when it has more tombstones than this, and than other entries."""
+_LOCAL_KINDS = ClaimKind.OUTDATED, ClaimKind.LOST, ClaimKind.ENDED
+"""The claims of an ephemeral host that apply to that host itself."""
 
 
 class ContainersChannel(Replica):
@@ -90,9 +94,16 @@ class ContainersChannel(Replica):
         by_project = self._project_claims.get(kind, {})
         groups = by_project.values() if project is None else [by_project.get(project, set())]
         found = (
-            self._claims[host, key] for keys in groups for host, key in keys if host not in self._ephemeral
+            self._claims[host, key]
+            for keys in groups
+            for host, key in keys
+            if host not in self._ephemeral or (host == self._me and kind in _LOCAL_KINDS)
         )
         return sorted(found, key=lambda claim: (-claim.generation, claim.host, claim.project, claim.subject))
+
+    def project_claims(self, project: str) -> list[Claim]:
+        """A project's claims of all kinds."""
+        return [claim for kind in ClaimKind for claim in self.claims(kind, project)]
 
     # -- writing this host's entries -------------------------------------------------------------------------
 
@@ -125,6 +136,29 @@ class ContainersChannel(Replica):
             self._claim_changed(claim)
 
     # -- inside ----------------------------------------------------------------------------------------------
+
+    def _apply(self, host: PeerName, update: Update) -> None:
+        """Keep a departed host's data claimed. That is stored together with the erasure of its entries."""
+        kept = self._kept_claims(host) if host != self._me and self._erases(host, update) else []
+        super()._apply(host, update)
+        for claim in kept:
+            with suppress(UserError):  # this host's entries are full, which `status` reports for containers
+                self.claim(claim)
+
+    def _erases(self, host: PeerName, update: Update) -> bool:
+        entries = self._entries_of(host).entries
+        return not any(update.entries.values()) and bool(entries) and entries.keys() <= update.entries.keys()
+
+    def _kept_claims(self, departed: PeerName) -> list[Claim]:
+        record = self.host_record(departed) or HostRecord(host=departed)
+        projects = {claim.project for (host, _), claim in self._claims.items() if host == departed}
+        return [
+            claim
+            for project in sorted(projects)
+            for claim in after_departure(
+                record, self.project_claims(project), self.of_project(project), self.peers
+            )
+        ]
 
     def _container(self, host: PeerName, key: str) -> ContainerRecord | None:
         if (entry := self._entries_of(host).entries.get(key)) is None:

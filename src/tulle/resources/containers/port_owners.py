@@ -1,7 +1,7 @@
 """Decides which Compose project owns a published port, from the gossiped claims of all hosts.
 
 Each host that runs a backend claims the port for the backend's project. Ports that overlap in any form are
-rivals, and ``claims.winner`` decides between them.
+rivals, and ``claims.winner`` decides between them. All containers without a project share the project "".
 """
 
 from collections.abc import Iterable
@@ -11,21 +11,29 @@ from msgspec import structs
 
 from tulle.errors import UserError
 from tulle.mesh.peername import PeerName
-from tulle.resources.containers.claims import next_generation, winner
+from tulle.resources.containers.channel import ContainersChannel
+from tulle.resources.containers.claims import Endings, next_generation, winner
 from tulle.resources.containers.record import Claim, ClaimKind
 from tulle.resources.port_forms import Port, parse_ports
 
 
 class PortOwners:
-    """An index of the claims of the kind ``PORT``."""
+    """An index of the claims of the kind ``PORT``, without those that a user has released."""
 
     def __init__(self, claims: Iterable[Claim]) -> None:
-        self._all = [(port, claim) for claim in claims if (port := port_in(claim.subject)) is not None]
+        listed = list(claims)
+        self.endings = Endings(listed)
+        current = (claim for claim in listed if claim.kind is ClaimKind.PORT and not self.endings.of(claim))
+        self._all = [(port, claim) for claim in current if (port := port_in(claim.subject)) is not None]
         self._ranges = [(port, claim) for port, claim in self._all if port.size > 1]
         self._singles: dict[int, list[tuple[Port, Claim]]] = {}
         for port, claim in self._all:
             if port.size == 1:
                 self._singles.setdefault(port.number, []).append((port, claim))
+
+    @classmethod
+    def of(cls, channel: ContainersChannel) -> PortOwners:
+        return cls([*channel.claims(ClaimKind.PORT), *channel.claims(ClaimKind.ENDED)])
 
     def claims_on(self, port: Port) -> list[Claim]:
         near = self._all if port.size > 1 else [*self._singles.get(port.number, ()), *self._ranges]
@@ -55,7 +63,8 @@ class PortOwners:
 
     def takeover(self, port: Port, project: str) -> Claim:
         """The claim that gives a port to a project, whichever project has it."""
-        return structs.replace(new_claim(port, project), generation=next_generation(self.claims_on(port)))
+        claim = structs.replace(new_claim(port, project), generation=next_generation(self.claims_on(port)))
+        return self.endings.renewed(claim)
 
 
 def new_claim(port: Port, project: str) -> Claim:

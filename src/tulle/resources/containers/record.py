@@ -83,12 +83,14 @@ class ContainerRecord(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=T
     directory: str = ""
     """The directory of its Compose project on its host."""
     is_one_off: bool = False
-    """It comes from ``compose run``."""
+    """It comes from ``compose run``, or runs a Compose hook."""
     state: State = State.RUNNING
     not_ready: Reason | None = None
     """Why it gets no new clients although it runs."""
     is_second_copy: bool = False
     """Another host has the data of its service, so it has no DNS names and no published ports."""
+    volumes: tuple[str, ...] = ()
+    """The named volumes that it mounts without keeping data in them. The claims list the others."""
     endpoints: tuple[EndpointRecord, ...] = ()
 
     @property
@@ -112,7 +114,16 @@ class ClaimKind(StrEnum):
     PORT = "port"
     """The subject is a published port, such as "443/tcp"."""
     UNCLAIMED = "unclaimed"
-    """The subject is a mount with data that no host has claimed. It owns nothing, but stops empty copies."""
+    """A *notice*: the subject is a volume with files that no host has claimed. It owns nothing, but stops a
+    first start on other hosts."""
+    LATECOMER = "latecomer"
+    """Like a notice, but another host had the volume first, so it stops nothing."""
+    OUTDATED = "outdated"
+    """The subject is a service whose ``volumes`` on this host have lost. Only a command revives them."""
+    LOST = "lost"
+    """Stands in for the claim in ``about``, whose host has left the cluster with the data."""
+    ENDED = "ended"
+    """Cancels the claim in ``about`` until its host has heard of that. Only a claim's host can remove it."""
 
 
 class Location(msgspec.Struct, frozen=True):
@@ -124,6 +135,36 @@ class Location(msgspec.Struct, frozen=True):
     path: str
     mount_point: str
     fingerprint: str
+
+
+class Storage(StrEnum):
+    NAMED = "named"
+    DIRECTORY = "directory"
+    CONTAINER = "container"
+    """An anonymous volume, or the container of a data store itself. It ends with the container."""
+
+
+class Volume(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """A place where a project keeps data, as all hosts identify it."""
+
+    storage: Storage
+    key: str = ""
+    """The name of a named volume, or else "SERVICE:TARGET". Empty for a directory that is only read."""
+    path: str = ""
+    """For a directory inside the project: its relative path, or "." for the project's root."""
+    shown: str = ""
+    """For messages, such as "the volume shop_data"."""
+    locations: tuple[Location, ...] = ()
+    """Where its host has it; empty if that is not known."""
+    is_awaited: bool = False
+    """A user has moved its claim to a host on which no container has used it yet."""
+
+    def overlaps(self, other: Volume) -> bool:
+        """Whether both are the same data. A directory includes those below it, unless it is the root."""
+        if self.key and self.key == other.key:
+            return True
+        ours, theirs = f"{self.path}/", f"{other.path}/"
+        return bool(self.path and other.path) and (ours.startswith(theirs) or theirs.startswith(ours))
 
 
 class Claim(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -141,19 +182,39 @@ class Claim(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     generation: int = 1
     detail: str = ""
     """What the kind needs to know, or to tell users, such as a mount or a directory."""
+    volumes: tuple[Volume, ...] | None = None
+    """The data that it is about. None if 0.16 has written it, so read it with ``claims.volumes_of``."""
     locations: tuple[Location, ...] = ()
-    """The directories with which it ends."""
+    """The directory of a project, or the locations of all ``volumes``."""
     mounts: tuple[str, ...] = ()
-    """Its service's mounts, as the subjects of UNCLAIMED claims, which it ends."""
+    """For 0.16: the keys of the ``volumes`` that outlast their container."""
     has_older_data: bool = False
-    """The data existed before the container that made the claim, so it is not a new, empty copy."""
+    """A named volume had files before the container that made the claim, so it is not a new, empty copy."""
     tenure: int = 0
     """Grows with the time for which its service has run."""
     is_shared: bool = False
-    """Its service ran under 0.15, which allowed that on several hosts. It excludes only hosts without a
+    """Its service ran on several hosts under a release that allowed that. It excludes only hosts without a
     claim."""
+    is_upgraded: bool = False
+    """It dates from 0.16, where services on different hosts could claim the same volume."""
+    is_confirmed: bool = False
+    """A user has accepted this project name, so the claim outlasts the directory."""
+    is_released: bool = False
+    """On OUTDATED and ENDED: a user has given up the copy, and no other copy is known to have replaced it."""
     previous_host: PeerName = UNKNOWN_PEER
     """The peer ID under which its host has made it, if the host has another ID now."""
+    about: Claim | None = None
+    """On LOST and ENDED: another claim, with its ``host``. ``detail`` has the name of that host."""
+
+    @property
+    def service(self) -> str:
+        """The subject may also have a container name and a host name, by which 0.16 compares claims."""
+        return self.subject.partition(" ")[0]
+
+    @property
+    def key(self) -> tuple[ClaimKind, str, str]:
+        """A host has at most one claim with each key."""
+        return self.kind, self.project, self.subject
 
 
 class HostRecord(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):

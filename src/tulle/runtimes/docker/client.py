@@ -9,7 +9,6 @@ import json
 import re
 from collections.abc import AsyncIterator, Awaitable, Iterable, Iterator, Mapping, Sequence
 from contextlib import asynccontextmanager, contextmanager, suppress
-from datetime import datetime
 from urllib.parse import quote
 
 import aiohttp
@@ -111,10 +110,15 @@ class Config(msgspec.Struct, frozen=True, rename="pascal"):
     exposed_ports: dict[str, object] | None = None
 
     @property
-    def lowest_port(self) -> int:
-        """The lowest exposed port, or 0. Docker lists them like "80/tcp"."""
+    def ports(self) -> list[int]:
+        """The exposed ports. Docker lists them like "80/tcp"."""
         matches = (re.match(r"[0-9]{1,5}", port) for port in self.exposed_ports or ())
-        return min((int(match[0]) for match in matches if match), default=0)
+        return [int(match[0]) for match in matches if match]
+
+    @property
+    def lowest_port(self) -> int:
+        """The lowest exposed port, or 0."""
+        return min(self.ports, default=0)
 
 
 class Image(msgspec.Struct, frozen=True, rename="pascal"):
@@ -246,7 +250,6 @@ class Inspected(msgspec.Struct, frozen=True, rename="pascal"):
     network_settings: NetworkSettings = NetworkSettings()
     image: str = ""
     mounts: list[Mount] | None = None
-    created: datetime | None = None
 
     @property
     def networks(self) -> Mapping[str, EndpointSettings]:
@@ -273,7 +276,6 @@ class Summary(msgspec.Struct, frozen=True, rename="pascal"):
     network_settings: NetworkSettings = NetworkSettings()
     image_id: str = msgspec.field(name="ImageID", default="")
     mounts: list[Mount] | None = None
-    created: int = 0  # Unix time
 
     @property
     def networks(self) -> Mapping[str, EndpointSettings]:

@@ -10,7 +10,6 @@ import sqlite3
 from base64 import b64encode
 from collections.abc import Iterable
 from contextlib import closing
-from datetime import datetime
 from ipaddress import IPv4Interface
 from pathlib import Path
 
@@ -94,7 +93,6 @@ class Config(msgspec.Struct, frozen=True):
     health_log: str | None = msgspec.field(name="healthLogDestination", default=None)
     restart_policy: str = ""
     restart_retries: int = 0
-    created: datetime | None = msgspec.field(name="createdTime", default=None)
 
 
 class VolumeConfig(msgspec.Struct, frozen=True):

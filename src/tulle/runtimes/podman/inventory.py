@@ -22,7 +22,7 @@ from msgspec import structs
 
 from tulle.core.containers import Containers
 from tulle.core.containers.attachments import Attachment
-from tulle.core.containers.inventory import ContainerInfo, RunState, Runtime, with_data
+from tulle.core.containers.inventory import ContainerInfo, RunState, Runtime, with_data, with_data_of
 from tulle.host.concurrency.checks import Check
 from tulle.host.containers.endpoint_events import Subscriber
 from tulle.host.containers.local_data import DataMount, volume_mount
@@ -266,15 +266,11 @@ class PodmanInventory:
                     container = _describe(database, config)
                 if container is None:
                     continue
-                if not container.is_described:  # stored by 0.15
+                if container.may_have_data and container.other_mounts is None:  # an earlier release stored it
                     read = _describe(database, config)
                     labels = container.labels.with_directory(config.labels or {})
                     container = structs.replace(
-                        container,
-                        labels=labels,
-                        data=read.data,
-                        has_older_data=read.has_older_data,
-                        hostname=read.hostname,
+                        with_data_of(container, read), labels=labels, hostname=read.hostname
                     )
                 container = structs.replace(container, has_run=state.has_run, pid=state.pid)
                 if not container.namespace:  # a connected container may still be starting: keep its state
@@ -359,19 +355,19 @@ def _describe(database: Database, config: Config) -> ContainerInfo:
             config.labels or {}, config.spec.process.args or (), config.spec.process.env or ()
         ),
     )
-    if not container.labels.project:
+    if not container.may_have_data:
         return container
     container = structs.replace(container, dropped_default_deny=compose_files.dropped(config.labels or {}))
-    writable = [
-        DataMount(mount.source, target=mount.destination)
+    mounts = [
+        DataMount(mount.source, target=mount.destination, is_read_only="ro" in (mount.options or ()))
         for mount in binds
-        if "ro" not in (mount.options or ())
     ]
     for used in config.volumes or ():
-        if "ro" not in (used.options or ()) and (volume := database.volume(used.name)) is not None:
-            mounted = DataMount(volume.mount_point, used.name, used.destination)
-            writable += filter(None, [volume_mount(mounted, volume.driver, volume.options or {})])
-    return with_data(container, writable, config.created)
+        if (volume := database.volume(used.name)) is not None:
+            is_read_only = "ro" in (used.options or ())
+            mounted = DataMount(volume.mount_point, used.name, used.destination, is_read_only=is_read_only)
+            mounts += filter(None, [volume_mount(mounted, volume.driver, volume.options or {})])
+    return with_data(container, mounts, ports)
 
 
 def _mapped_ports(config: Config, with_loopback: bool) -> PortRanges:

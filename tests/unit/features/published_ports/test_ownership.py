@@ -10,13 +10,14 @@ from msgspec import structs
 from tulle.core.containers.inventory import ContainerInfo, RunState
 from tulle.core.node.runner import now
 from tulle.features.published_ports.labels import PublishLabels
-from tulle.features.published_ports.ownership import KEPT_SECONDS, PortOwnership
+from tulle.features.published_ports.ownership import KEPT_WITHOUT_PROJECT, PortOwnership
 from tulle.features.published_ports.port_status import OpenPorts
 from tulle.host.concurrency import timers
 from tulle.mesh.peername import PeerName
 from tulle.networks.endpoints import Endpoint
 from tulle.node.hosts import Role
 from tulle.resources.containers.channel import ContainersChannel
+from tulle.resources.containers.claims import KEPT_SECONDS, ending
 from tulle.resources.containers.port_owners import PortOwners, new_claim
 from tulle.resources.containers.record import ClaimKind, ContainerRecord, HostRecord
 from tulle.resources.port_forms import Port
@@ -202,3 +203,26 @@ def test_a_project_that_has_queued_claims_nothing_while_a_host_runs_an_older_ver
     site.hosts.remove(OTHER_HOST)
     site.wait(0)
     assert site.claims() == ["staging"]
+
+
+def test_a_container_without_a_project_keeps_its_port_through_a_restart(site: Site) -> None:
+    site.run(web(""))
+    assert not site.refusal("trial")
+    site.run(web("trial"))
+    site.remove(web(""))
+    site.wait(KEPT_WITHOUT_PROJECT - 1)
+    assert (site.served_by(), site.claims(), site.refusal("")) == ("", [""], "")
+    site.wait(1)
+    assert (site.served_by(), site.claims()) == ("trial", ["trial"])
+
+
+def test_a_released_port_is_free_immediately(site: Site) -> None:
+    site.run(web("shop"))
+    site.remove(web("shop"))
+    assert "`tulle project release shop --port 443/tcp`" in site.refusal("")
+    site.rig.channel.claim(ending(site.rig.channel.claims(ClaimKind.PORT)[0], is_released=True))
+    assert not site.refusal("")
+    site.wait(0)
+    assert site.claims() == []
+    site.run(web("shop"))
+    assert site.claims() == ["shop"]

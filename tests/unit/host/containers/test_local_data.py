@@ -1,8 +1,6 @@
 """Which mounts are local data, and when that data is gone."""
 
-import os
 import shutil
-import time
 from pathlib import Path
 
 import pytest
@@ -11,8 +9,7 @@ from msgspec import structs
 from tulle.host.containers import local_data as module
 from tulle.host.containers.local_data import (
     DataMount,
-    has_data,
-    has_files_before,
+    has_files,
     is_deleted,
     local_data,
     locate,
@@ -61,30 +58,6 @@ def test_volumes(driver: str, options: dict[str, str], path: str | None) -> None
     assert volume_mount(DataMount("/volume", "data"), driver, options) == (path and DataMount(path, "data"))
 
 
-def test_data_is_older_than_a_container_only_if_it_has_an_earlier_file(tmp_path: Path) -> None:
-    mounts = [DataMount(str(tmp_path), "shop_data"), DataMount(str(tmp_path / "missing"), "shop_logs")]
-    now = time.time()
-    assert not has_files_before(mounts, now + 3600)
-    (tmp_path / "rows").touch()
-    assert has_files_before(mounts, now + 3600)
-    assert not has_files_before(mounts, now)
-
-
-@pytest.mark.parametrize("volume", ["shop_data", ""])
-def test_a_directory_with_settings_does_not_make_an_empty_database_older(tmp_path: Path, volume: str) -> None:
-    """As with ./init:/docker-entrypoint-initdb.d, which is copied to each host with the Compose file."""
-    init, backups, data = (tmp_path / name for name in ("init", "backups", "data"))
-    for directory in (init, backups):
-        directory.mkdir()
-    (init / "schema.sql").touch()
-    anonymous = DataMount(str(tmp_path / "new"), "0" * 64)
-    mounts = [DataMount(str(init)), DataMount(str(backups)), DataMount(str(data), volume), anonymous]
-    assert not has_files_before(mounts, time.time() + 3600)
-    data.mkdir()
-    (data / "rows").touch()
-    assert has_files_before(mounts, time.time() + 3600)
-
-
 def test_data_on_a_disk_that_is_not_mounted_is_not_deleted(tmp_path: Path) -> None:
     (tmp_path / "data").mkdir()
     location = locate(str(tmp_path / "data"))
@@ -95,16 +68,10 @@ def test_data_on_a_disk_that_is_not_mounted_is_not_deleted(tmp_path: Path) -> No
     assert not is_deleted(structs.replace(location, mount_point=str(tmp_path)))
 
 
-def test_placeholders_and_the_files_of_an_image_are_no_data(tmp_path: Path) -> None:
-    directory, volume = DataMount(str(tmp_path)), DataMount(str(tmp_path), "shop_data")
+def test_directories_and_placeholders_are_no_files(tmp_path: Path) -> None:
     (tmp_path / "deep").mkdir()
     (tmp_path / ".gitkeep").touch()
-    assert not has_data(directory)
-    assert not has_data(DataMount(str(tmp_path / "missing")))
-    assert has_data(DataMount(str(tmp_path / "not visible"), "shop_data"))
-    (file := tmp_path / "deep" / "settings").touch()
-    assert has_data(volume)
-    os.utime(file, (1, 1))
-    assert has_data(directory)
-    has_birth_time = bool(locate(str(tmp_path)).fingerprint)
-    assert has_data(volume) is not has_birth_time
+    assert not has_files(str(tmp_path))
+    assert not has_files(str(tmp_path / "missing"))
+    (tmp_path / "deep" / "settings").touch()
+    assert has_files(str(tmp_path))

@@ -1,9 +1,6 @@
 """Which events make the daemon inspect a container, and what it concludes about its privileges."""
 
 import asyncio
-import os
-import time
-from datetime import UTC, datetime, timedelta
 from ipaddress import IPv4Address
 from pathlib import Path
 from unittest.mock import AsyncMock, patch
@@ -14,7 +11,6 @@ from core.fakes import FakeVeths
 
 from tulle.core.containers.inventory import ContainerInfo, Interface, Inventory, Runtime
 from tulle.host.concurrency import checks
-from tulle.host.containers.local_data import locate
 from tulle.host.containers.veth import Wiring
 from tulle.networks.container_reference import DOCKER_HOLDER
 from tulle.networks.endpoints import DOCKER_NETWORK, Endpoints
@@ -78,34 +74,26 @@ def test_a_bridge_container_with_the_same_address_does_not_decide_readiness() ->
     assert not inventory.is_ready(f"{DOCKER_HOLDER}1", IPv4Address(twin.address))
 
 
-@pytest.mark.parametrize(
-    ("volume_labels", "seconds_until_container", "is_empty"),
-    [
-        (None, 1, False),  # `docker run -v shop_data:/data alpine tar -x`, and then `up`
-        (None, -1, True),  # `docker volume create`, and then `up`, which copies the image's files
-        ({PROJECT: "shop"}, 1, True),  # the image's files came with an earlier, refused container
-    ],
-)
-async def test_a_backup_that_was_just_restored_into_a_new_volume_is_data(
-    tmp_path: Path, volume_labels: dict[str, str] | None, seconds_until_container: int, is_empty: bool
-) -> None:
-    if not locate(str(tmp_path)).fingerprint:
-        pytest.skip("the file system has no birth times")
-    (file := tmp_path / "rows").touch()
-    os.utime(file, (1, 1))
-    created = datetime.fromtimestamp(file.stat().st_ctime, UTC) + timedelta(seconds=seconds_until_container)
+@pytest.mark.parametrize("is_from_compose", [True, False])
+async def test_a_volume_is_read_with_its_origin_and_its_access(tmp_path: Path, is_from_compose: bool) -> None:
+    (tmp_path / "rows").touch()
     config = Config(labels={PROJECT: "shop", SERVICE: "db"})
     mounts = [Mount("volume", "shop_data", destination="/data", driver="local")]
+    mounts.append(Mount("bind", source=str(tmp_path), destination="/settings", writable=False))
     engine, inventory, is_described = AsyncMock(), Inventory(Endpoints()), asyncio.Event()
-    engine.find.return_value = Inspected("db", "/db", State(), config, mounts=mounts, created=created)
-    engine.find_volume.return_value = Volume("local", str(tmp_path), labels=volume_labels)
+    engine.find.return_value = Inspected("db", "/db", State(), config, mounts=mounts)
+    engine.find_volume.return_value = Volume(
+        "local", str(tmp_path), labels={PROJECT: "shop"} if is_from_compose else None
+    )
     engine.get.return_value.config = None  # the image has no labels
     inventory.listeners.append(lambda before, after: is_described.set())
     writer = DockerInventory(engine, inventory, AsyncMock())
     writer.refresh("db")
     await asyncio.wait_for(is_described.wait(), 30)
     await writer.stop()
-    assert [mount.is_empty for mount in inventory.get("db").data] == [is_empty]
+    db = inventory.get("db")
+    assert [(mount.is_empty, mount.is_from_compose) for mount in db.data] == [(False, is_from_compose)]
+    assert [mount.target for mount in db.other_mounts] == ["/settings"]
 
 
 async def test_a_failure_says_what_could_not_be_read(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -122,11 +110,10 @@ async def test_a_failure_says_what_could_not_be_read(monkeypatch: pytest.MonkeyP
     assert subjects == {"the list of Docker's volumes", "Docker's stop timeout", "the description of web"}
 
 
-async def test_a_container_that_starts_before_its_first_inspection_has_its_older_data(tmp_path: Path) -> None:
+async def test_a_container_that_starts_before_its_first_inspection_has_its_data(tmp_path: Path) -> None:
     (tmp_path / "rows").touch()
     listed = {
         "Id": "db",
-        "Created": int(time.time()) + 3600,
         "Labels": {PROJECT: "shop", SERVICE: "db"},
         "Mounts": [{"Type": "volume", "Name": "shop_data", "Driver": "local"}],
     }
@@ -136,5 +123,4 @@ async def test_a_container_that_starts_before_its_first_inspection_has_its_older
     engine.get.return_value.config = None  # the image has no labels
     writer = DockerInventory(engine, Inventory(Endpoints()), AsyncMock())
     container = await writer.describe_starting("db", str(tmp_path))
-    assert container.data
-    assert container.has_older_data
+    assert [(mount.volume, mount.is_empty) for mount in container.data] == [("shop_data", False)]

@@ -3,7 +3,8 @@
 Docker does not tell a driver which container joins a network, and ``inspect`` blocks while that container
 starts. But by ``Join``, Docker has stored the endpoint under the container's name, and lists it with the
 network (``createEndpoint`` in moby 28's libnetwork/network.go). That takes a request, which is only made
-while this host has a container without endpoints that would be refused, or that is not described yet.
+while this host has a container without endpoints that would be refused, or that is not described yet, and
+until Docker has listed its containers to a new daemon.
 
 A container that cannot be identified is never refused. That is the case while Docker itself starts, because
 its API is silent until it has started the containers with a restart policy.
@@ -23,6 +24,9 @@ from tulle.runtimes.docker.plugin.addresses.requester import BOOT_TIMEOUT, TIMEO
 from tulle.runtimes.docker.plugin.protocol.plugin_messages import EndpointReference
 
 log = logging.getLogger(__name__)
+
+FIRST_TIMEOUT = 2.0
+"""Seconds for which a start waits for the first responses that a new daemon gets from Docker."""
 
 
 class _ListedEndpoint(msgspec.Struct, frozen=True):
@@ -74,7 +78,8 @@ class StartCheck:
             and not (container.is_described and self._inventory.endpoints_of(container))
         ]
         self._unconnected = {container.id for container in candidates}
-        if all(container.is_described and not self._refusal(container) for container in candidates):
+        is_listed = Runtime.DOCKER not in self._inventory.unlisted
+        if is_listed and all(each.is_described and not self._refusal(each) for each in candidates):
             return
         container = await self.identify(request)
         if container is not None and (reason := self._refusal(container)):
@@ -83,11 +88,18 @@ class StartCheck:
     async def identify(self, request: EndpointReference) -> ContainerInfo | None:
         """The container that joins with this endpoint; None if Docker does not tell."""
         try:
-            async with asyncio.timeout(TIMEOUT if self._is_connected() else BOOT_TIMEOUT):
+            async with asyncio.timeout(self._patience()):
                 return await self._identify(request)
         except (UserError, TimeoutError) as error:
             log.info("a container starts without checks, because it is not identified: %r", error)
             return None
+
+    def _patience(self) -> float:
+        """Seconds to wait for Docker. While it boots, it starts only containers with a restart policy."""
+        if self._is_connected():
+            return TIMEOUT
+        stopped = (each for each in self._inventory if not self._inventory.endpoints_of(each))
+        return BOOT_TIMEOUT if any(each.has_restart_policy for each in stopped) else FIRST_TIMEOUT
 
     async def _identify(self, request: EndpointReference) -> ContainerInfo | None:
         network = await self._engine.get(f"/networks/{request.network_id}", _Network)

@@ -1,0 +1,249 @@
+"""Carries out ``tulle project ls``, ``claim`` and ``release``. None of them needs another host."""
+
+from collections.abc import Iterable, Sequence
+
+import msgspec
+from msgspec import structs
+
+from tulle.core.node.runner import NodeRunner
+from tulle.errors import StorageError, UserError
+from tulle.features.claims.ledger import Ledger
+from tulle.features.claims.observer import Observer
+from tulle.features.claims.own_claims import OwnClaims
+from tulle.features.claims.subjects import KAMAL
+from tulle.names.short_names import some_of
+from tulle.resources.containers.claim_commands import released_by, takeover
+from tulle.resources.containers.claims import ending, volumes_of
+from tulle.resources.containers.data_owners import DataOwners
+from tulle.resources.containers.observations import Observations
+from tulle.resources.containers.port_owners import PortOwners, port_in
+from tulle.resources.containers.record import Claim, ClaimKind, ContainerRecord, Storage
+from tulle.resources.port_forms import Port
+
+
+class ClaimReport(msgspec.Struct, frozen=True):
+    """One claim that is in effect. ``service`` is "" unless it is on data. ``detail``: the mounts, the
+    project's directory, or the published port. ``reachable``: whether the ``host`` is. ``lost``: the host has
+    left the cluster with the data."""
+
+    kind: ClaimKind
+    project: str
+    service: str
+    host: str
+    reachable: bool
+    detail: str
+    lost: bool = False
+
+
+class Takeover(msgspec.Struct, frozen=True):
+    """The result of a move. ``previous``: the claims of other hosts or projects that it has ended.
+
+    ``readers``: other services that run on those hosts, and mount what has moved. ``empty``: the services
+    that ran elsewhere, and have no files here.
+    """
+
+    changed: bool
+    previous: list[ClaimReport]
+    readers: list[str] = []
+    empty: list[str] = []
+
+
+class Release(msgspec.Struct, frozen=True):
+    released: list[ClaimReport]
+
+
+class ProjectCommands:
+    """Its commands raise UserError and StorageError, and then change nothing."""
+
+    def __init__(self, runner: NodeRunner, ledger: Ledger, observer: Observer, own: OwnClaims) -> None:
+        self._runner, self._channel = runner, runner.node.containers
+        self._ledger, self._observer, self._own, self._me = ledger, observer, own, ledger.me
+
+    def reports(self) -> list[ClaimReport]:
+        claims: list[Claim] = []
+        for project in self._ledger.projects(ClaimKind.DATA, ClaimKind.LOST, ClaimKind.PROJECT):
+            owners = self._ledger.of(project)
+            on_data = {
+                (each.service, each.host): each for each in reversed(owners.standing) if volumes_of(each)
+            }
+            claims += [*_names(owners), *(on_data[key] for key in sorted(on_data))]
+        return list(map(self._report, [*claims, *PortOwners.of(self._channel).in_effect()]))
+
+    def _report(self, claim: Claim) -> ClaimReport:
+        host, reachable = self._ledger.host_name(claim), self._ledger.is_reachable(claim.host)
+        if claim.kind is ClaimKind.PORT:
+            return ClaimReport(claim.kind, claim.project, "", host, reachable, claim.subject)
+        is_lost = claim in self._ledger.of(claim.project).lost
+        return ClaimReport(claim.kind, claim.project, claim.service, host, reachable, claim.detail, is_lost)
+
+    # -- claim -----------------------------------------------------------------------------------------------
+
+    async def claim(
+        self, project: str, services: Sequence[str], ports: Sequence[Port] = (), is_preview: bool = False
+    ) -> Takeover:
+        """Move these services here, give these published ports to the project, and accept the project's name
+        on this host."""
+        self._require_permanent()
+        seen = await self._observer.look(project, self._ledger.of(project).claims)
+        owners, claims = self._ledger.of(project), list[Claim]()
+        for service in services:
+            if not (
+                moved := takeover(owners, self._me, project, service, self._observer.containers(project))
+            ):
+                raise UserError(self._explain_no_data(project, service), 404)
+            claims += moved
+        replaced = self._replaced(claims)
+        after = DataOwners([*(each for each in owners.claims if each not in replaced), *claims], seen.members)
+        rivals = [
+            claim for claim in owners.standing if claim.host != self._me and claim not in after.standing
+        ]
+        readers = self._readers(rivals)
+        empty = {rival.service for rival in rivals if self._running(rival) and not _has_files(seen, rival)}
+        if names := _names(owners):
+            own = next((claim for claim in names if claim.host == self._me), None)
+            new = owners.endings.renewed(Claim(host=self._me, kind=ClaimKind.PROJECT, project=project))
+            claims.append(structs.replace(own or new, is_confirmed=True))
+        elif not services and not ports:
+            raise UserError(self._explain_no_service(project), 404)
+        port_owners = PortOwners.of(self._channel)
+        for port in ports:
+            claims.append(port_owners.takeover(port, project))
+            rivals += [rival for rival in port_owners.claims_on(port) if rival.project != project]
+        is_new = len(self._replaced(claims)) < len(claims)
+        result = Takeover(
+            bool(rivals) or is_new, list(map(self._report, rivals)), sorted(readers), sorted(empty)
+        )
+        if not is_preview:
+            await self._write(claims)
+        return result
+
+    def _readers(self, losers: Sequence[Claim]) -> set[str]:
+        """The services without a claim that run with a volume of these claims, each with its host."""
+        services = {claim.service for claim in losers}
+        return {
+            f"{record.service} on {self._ledger.host_name(claim)}"
+            for claim in losers
+            for record in self._channel.of_project(claim.project)
+            if record.host == claim.host and record.runs and record.service not in services
+            if any(volume.key in record.volumes for volume in volumes_of(claim))
+        }
+
+    def _explain_no_data(self, project: str, service: str) -> str:
+        if self._ledger.of(project).of_kind(ClaimKind.UNCLAIMED):
+            return (
+                f"no host has claimed {service[:80]} of {project}, and this host has no container of it that"
+                f" writes data; run `docker compose create {service[:80]}` here first"
+            )
+        return f"no host has data of {service[:80]} of {project[:80]}; see `tulle project ls`"
+
+    def _explain_no_service(self, project: str) -> str:
+        services = sorted({claim.service for claim in self._ledger.of(project).standing})
+        if not services:
+            return f"no host has a claim for the project {project[:80]}; see `tulle project ls`"
+        return f"specify the services of {project}: {some_of(services)}"
+
+    # -- release ---------------------------------------------------------------------------------------------
+
+    async def release(self, project: str, services: Sequence[str], ports: Sequence[Port] = ()) -> Release:
+        """End the claims on these services and ports, or without either those on the project's name."""
+        self._require_permanent()
+        owners, released, endings = self._ledger.of(project), list[Claim](), list[Claim]()
+        for service in services:
+            if not (claims := released_by(owners, service)):
+                raise UserError(
+                    f"no host has a claim on {service[:80]} of {project[:80]}; see `tulle project ls`", 404
+                )
+            released += filter(owners.standing.__contains__, claims)
+            endings += [ending(claim) for claim in claims if claim not in owners.standing]
+        for port in ports:
+            if not (
+                claims := [
+                    each for each in PortOwners.of(self._channel).claims_on(port) if each.project == project
+                ]
+            ):
+                raise UserError(f"{project[:80]} has no claim on port {port}; see `tulle project ls`", 404)
+            released += claims
+        if not services and not ports:
+            names = _names(owners)
+            if not (released := [claim for claim in names if not self._running(claim)] or names):
+                raise UserError(self._explain_no_service(project), 404)
+        for claim in released:
+            self._require_releasable(claim, is_lost=claim in owners.lost)
+        result = Release(list(map(self._report, released)))
+        await self._write([*endings, *(ending(claim, is_released=True) for claim in released)])
+        return result
+
+    def _require_releasable(self, claim: Claim, is_lost: bool) -> None:
+        host = self._ledger.host_name(claim)
+        if self._ledger.is_reachable(claim.host) and (running := self._running(claim)):
+            raise UserError(
+                f"{host} still runs {some_of(sorted(each.name for each in running))}; stop that first", 409
+            )
+        if claim.kind is ClaimKind.DATA and claim.volumes is None and not is_lost:
+            raise UserError(
+                f"{host} runs tulle 0.16, and would keep starting {claim.service}; upgrade it first, or run"
+                f" `tulle project claim {claim.project} {claim.service}` on another host",
+                409,
+            )
+
+    # -- both ------------------------------------------------------------------------------------------------
+
+    def _require_permanent(self) -> None:
+        if self._ledger.is_ephemeral:
+            raise UserError(
+                "an ephemeral host can neither make nor end a claim; run this on a permanent host", 409
+            )
+
+    def _running(self, claim: Claim) -> list[ContainerRecord]:
+        """The containers that use a claim, as far as is known."""
+        records = self._channel.of_host(claim.host)
+        running = [each for each in records if each.runs and not each.is_second_copy]
+        if claim.project == KAMAL:
+            return [each for each in running if each.name == claim.service]
+        running = [each for each in running if each.project == claim.project]
+        if claim.kind is ClaimKind.PORT:
+            return [each for each in running if _publishes(each, claim)]
+        return [each for each in running if claim.service in ("", each.service)]
+
+    def _replaced(self, claims: Iterable[Claim]) -> list[Claim]:
+        """This host's claims with the keys of these."""
+        keys = {claim.key for claim in claims}
+        known = (claim for _, project, _ in keys for claim in self._ledger.of(project).claims)
+        return list({claim for claim in known if claim.host == self._me and claim.key in keys})
+
+    async def _write(self, claims: Sequence[Claim]) -> None:
+        before = self._replaced(claims)
+        self._runner.node.raise_unsaved()
+        try:
+            for claim in claims:
+                self._channel.claim(claim)
+            await self._runner.saved()
+        except UserError, StorageError:
+            for claim in claims:
+                self._channel.release(claim)
+            for claim in before:
+                self._channel.claim(claim)
+            self._runner.pump()
+            raise
+        await self._own.check.catch_up()
+
+
+def _names(owners: DataOwners) -> list[Claim]:
+    return [claim for claim in owners.of_kind(ClaimKind.PROJECT) if not owners.endings.of(claim)]
+
+
+def _has_files(seen: Observations, claim: Claim) -> bool:
+    """Whether this host has files of another host's claim. Users copy directories with settings to each host,
+    so only the named volumes decide if there are any."""
+    volumes = [each for each in volumes_of(claim) if each.storage is Storage.NAMED] or volumes_of(claim)
+    mounts = *seen.volumes, *(mount for container in seen.containers for mount in container.written)
+    filled = {path for path, directory in seen.directories.items() if directory.has_files}
+    return any(mount.source in filled and any(map(mount.volume.overlaps, volumes)) for mount in mounts)
+
+
+def _publishes(record: ContainerRecord, claim: Claim) -> bool:
+    claimed, ports = (
+        port_in(claim.subject),
+        (port_in(each.port) for at in record.endpoints for each in at.ports),
+    )
+    return claimed is not None and any(map(claimed.overlaps, filter(None, ports)))

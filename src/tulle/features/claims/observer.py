@@ -1,0 +1,273 @@
+"""Collects what this host knows of a project: its containers, its volumes, and their directories."""
+
+import asyncio
+from collections.abc import Iterable, Sequence
+
+from msgspec import structs
+
+from tulle.core.containers.inventory import ContainerInfo, RunState
+from tulle.core.core import Core
+from tulle.features.claims.ledger import Ledger
+from tulle.features.claims.subjects import local_container, mount_of, project_of
+from tulle.host.containers.local_data import DataMount, has_files, is_deleted, locate
+from tulle.mesh.peername import PeerName
+from tulle.networks.endpoints import Endpoint
+from tulle.resources.containers.claims import covers
+from tulle.resources.containers.data_stores import is_scratch
+from tulle.resources.containers.observations import Access, Directory, LocalContainer, Mount, Observations
+from tulle.resources.containers.record import Claim, ClaimKind, Location, Storage
+
+
+class Observer:
+    """Runtimes report states, so this remembers what only a sequence of them shows."""
+
+    def __init__(self, core: Core, ledger: Ledger) -> None:
+        self._core, self._inventory, self._ledger = core, core.inventory, ledger
+        self._node = core.runner.node
+        self.projects: dict[str, dict[str, LocalContainer]] = {}
+        """This host's containers, by project and ID."""
+        self._volumes: dict[str, dict[str, Mount]] = {}  # by project and name
+        self._has_files: dict[str, dict[str, bool]] = {}  # by project and path, as of the last look
+        self._unplanned: dict[str, dict[str, LocalContainer]] = {}
+        """By project and ID: the containers that have run or were removed since the last plan."""
+        self._undescribed: set[str] = set()
+        self._found_veths: set[str] = set()
+        self._earlier = {container.id for container in core.inventory}
+        """The containers that existed before this daemon."""
+        self._tolerated = {each.id for each in core.inventory if _had_no_data(each)}
+        """The containers in which an earlier release has seen no data, until a plan has seen their mounts."""
+
+    def start(self) -> None:
+        self._found_veths = {endpoint.veth for endpoint in self._core.containers.endpoints}
+        for container in self._inventory:
+            self.container_changed(None, container)
+
+    # -- events ----------------------------------------------------------------------------------------------
+
+    def container_changed(self, before: ContainerInfo | None, after: ContainerInfo | None) -> set[str]:
+        """Returns the projects that need a new plan."""
+        changed = set()
+        if before is not None and (after is None or project_of(after) != project_of(before)):
+            changed |= self._remove(project_of(before), before.id)
+        if after is None:
+            for ids in (self._undescribed, self._earlier, self._tolerated):
+                ids.discard(before.id if before is not None else "")
+            return changed
+        if before is None and after.runtime in self._inventory.unlisted:
+            self._earlier.add(after.id)
+        if not after.is_described and after.id not in self._earlier:
+            self._undescribed.add(after.id)
+        else:
+            self._undescribed.discard(after.id)
+        if (project := project_of(after)) and after.is_described:
+            changed |= self._put(project, after)
+        return changed
+
+    def volumes_listed(self, volumes: Iterable[tuple[str, DataMount]]) -> list[str]:
+        """Returns the projects that need a new plan."""
+        for project, mount in volumes:
+            self._volumes.setdefault(project, {}).setdefault(mount.volume, mount_of(mount, Access.WRITES))
+        return list(self._volumes)
+
+    def forget_volumes(self, project: str) -> None:
+        self._volumes.pop(project, None)
+
+    def _remove(self, project: str, container_id: str) -> set[str]:
+        if (old := self.projects.get(project, {}).pop(container_id, None)) is None:
+            return set()
+        if not self.projects[project]:
+            del self.projects[project]
+        if not self._matters(project, old):
+            return set()
+        unplanned = self._unplanned.setdefault(project, {})
+        unplanned[container_id] = structs.replace(unplanned.get(container_id, old), is_removed=True)
+        return {project}
+
+    def _put(self, project: str, container: ContainerInfo) -> set[str]:
+        old = self.projects.get(project, {}).get(container.id)
+        new = self._observed(project, container, old)
+        self.projects.setdefault(project, {})[container.id] = new
+        if not self._matters(project, new):
+            return set()
+        is_first_run = new.has_run and not new.is_found and not (old is not None and old.has_run)
+        if new != old and (new.runs or is_first_run):
+            self._unplanned.setdefault(project, {})[container.id] = structs.replace(new, runs=True)
+        if old is None and container.id not in self._earlier:
+            self._has_files.get(project, {}).update((each.source, each.has_files) for each in new.mounts)
+        if old is None or old.mounts != new.mounts:
+            self._add_volumes(project, container, new)
+        return {project} if new != old else set()
+
+    def _matters(self, project: str, container: LocalContainer) -> bool:
+        """The start of a stateless replica must not cost a plan for all containers of its project."""
+        is_claimed = self._ledger.of(project).is_owner(self._ledger.me, container.service)
+        return bool(container.mounts or container.directory) or is_claimed
+
+    def _observed(self, project: str, container: ContainerInfo, old: LocalContainer | None) -> LocalContainer:
+        described, endpoints = local_container(container), self._endpoints_of(container)
+        owner = self._inventory.network_owner(container) or container
+        if endpoints or (old is not None and old.has_run and not container.runs):
+            uses_tulle = bool(endpoints) or (old is not None and old.uses_tulle)
+        elif owner.interfaces and not self._inventory.endpoints_of(owner):
+            # A bridge may have the name of a tulle network. A container that exits loses its endpoints first.
+            uses_tulle = old is not None and old.has_run and old.uses_tulle
+        else:
+            uses_tulle = self._core.projects.uses_tulle(owner)
+        if endpoints:
+            is_found = any(endpoint.veth in self._found_veths for endpoint in endpoints)
+        else:
+            is_found = container.has_run and (
+                old.is_found if old is not None else container.id in self._earlier
+            )
+        has_run = container.has_run or (container.runs and bool(endpoints))
+        return structs.replace(
+            described,
+            has_run=has_run,
+            runs=bool(endpoints) or (container.runs and not uses_tulle),
+            uses_tulle=uses_tulle,
+            is_found=is_found,
+            is_tolerated=container.id in self._tolerated,
+            has_older_data=old.has_older_data
+            if old is not None
+            else self._has_older_data(project, container),
+        )
+
+    def _endpoints_of(self, container: ContainerInfo) -> list[Endpoint]:
+        """A sidecar has the endpoints of the container whose network it uses, until it stops."""
+        if container.network_of and container.state is RunState.STOPPED:
+            return []
+        return self._inventory.endpoints_of(self._inventory.network_owner(container) or container)
+
+    def _has_older_data(self, project: str, container: ContainerInfo) -> bool:
+        """The engine fills a new volume with the image's files, so those of Compose's volumes prove nothing
+        unless they were noticed earlier."""
+        notices = [
+            each
+            for each in self._ledger.of(project).of_kind(ClaimKind.UNCLAIMED)
+            if each.host == self._ledger.me
+        ]
+        return any(
+            not mount.is_from_compose
+            or any(covers(each, mount_of(mount, Access.WRITES).volume) for each in notices)
+            for mount in container.data or ()
+            if mount.is_named_volume and not mount.is_empty
+        )
+
+    def _add_volumes(self, project: str, container: ContainerInfo, local: LocalContainer) -> None:
+        """A named volume outlasts its containers."""
+        is_created = container.id not in self._earlier
+        mounted = (*(container.data or ()), *(container.other_mounts or ()))
+        created = {mount.volume for mount in mounted if mount.is_from_compose and is_created}
+        for mount in local.mounts:
+            if mount.volume.storage is Storage.NAMED:
+                volumes = self._volumes.setdefault(project, {})
+                known = volumes.get(mount.volume.key, mount) if mount.access is Access.READS else mount
+                if known.access is not Access.READS or mount.volume.key in created:
+                    volumes[mount.volume.key] = structs.replace(known, is_new=mount.volume.key in created)
+
+    # -- observations ----------------------------------------------------------------------------------------
+
+    def current(self, container: ContainerInfo) -> LocalContainer:
+        """A container that may not be in the inventory yet, with the last known content of its mounts."""
+        project = project_of(container)
+        known = self.projects.get(project, {}).get(container.id)
+        if known is None or container is not self._inventory.get(container.id):
+            known = local_container(container)
+        has_files = self._has_files.get(project, {}) if container.id in self.projects.get(project, {}) else {}
+        mounts = (
+            structs.replace(each, has_files=has_files.get(each.source, each.has_files))
+            for each in known.mounts
+        )
+        return structs.replace(known, mounts=tuple(mounts))
+
+    def containers(self, project: str) -> list[LocalContainer]:
+        return list(self.projects.get(project, {}).values())
+
+    def is_tolerated(self, container: LocalContainer) -> bool:
+        """Whether a container from before the upgrade is yet to get the claim with which it may go on."""
+        return container.id in self._tolerated
+
+    async def look(self, project: str, claims: Sequence[Claim]) -> Observations:
+        """Read the disk. What has happened since the last plan stays part of the result until ``planned``."""
+        me, channel = self._ledger.me, self._node.containers
+        containers = list((self.projects.get(project, {}) | self._unplanned.get(project, {})).values())
+        volumes = list(self._volumes.get(project, {}).values())
+        own = [location for claim in claims if claim.host == me for location in claim.locations]
+        paths = {mount.source for mount in (*volumes, *(m for each in containers for m in each.mounts))}
+        paths |= {location.path for location in own} | {each.directory for each in containers}
+        about = [claim.about or claim for claim in claims if claim.kind is not ClaimKind.PROJECT]
+        foreign = {location.path for claim in about for location in claim.locations if location.fingerprint}
+        directories, deleted = dict[str, Directory](), set[Location]()
+        if paths - {""} or foreign:
+            directories, deleted = await asyncio.to_thread(_read, paths - {""}, foreign, own)
+        hosts = {host for claim in about for host in (claim.host, claim.previous_host) if host and host != me}
+        return Observations(
+            host=me,
+            project=project,
+            is_ephemeral=self._ledger.is_ephemeral,
+            members=channel.peers,
+            connected=set(filter(self._ledger.is_reachable, hosts)),
+            has_contact=bool(self._node.hosts.others()),
+            containers=containers,
+            knows_all_containers=not self._undescribed,
+            volumes=volumes,
+            directories=directories,
+            deleted=deleted,
+            same_containers={
+                host for host in hosts if any(channel.get(host, each.id) for each in containers)
+            },
+            cut_off_elsewhere=self._cut_off_elsewhere(project) if own or containers else frozenset(),
+        )
+
+    def _cut_off_elsewhere(self, project: str) -> set[tuple[PeerName, str]]:
+        records = self._node.containers.of_project(project)
+        return {
+            (each.host, each.service)
+            for each in records
+            if each.is_second_copy and each.host != self._ledger.me
+        }
+
+    def planned(self, seen: Observations) -> bool:
+        """Forget the events in these observations. Returns whether the project is different without them."""
+        project, is_different = seen.project, False
+        unplanned, present = self._unplanned.pop(project, {}), self.projects.get(project, {})
+        for container in seen.containers:
+            if container.is_tolerated and container.mounts:
+                self._tolerated.discard(container.id)
+                if container.id in present:
+                    present[container.id] = structs.replace(present[container.id], is_tolerated=False)
+            if unplanned.get(container.id) is container:
+                is_different |= unplanned.pop(container.id) != present.get(container.id)
+        mounted = {mount.volume.key for container in present.values() for mount in container.mounts}
+        volumes = self._volumes.pop(project, {})
+        for mount in seen.volumes:
+            if volumes.get(key := mount.volume.key) is mount:
+                volumes[key] = structs.replace(mount, is_new=False)
+                if mount.source not in seen.directories and key not in mounted:
+                    del volumes[key]
+        self._has_files.pop(project, None)
+        if unplanned:
+            self._unplanned[project] = unplanned
+        if volumes:
+            self._volumes[project] = volumes
+        if present:
+            sources = (mount.source for container in seen.containers for mount in container.mounts)
+            found = seen.directories
+            self._has_files[project] = {path: path in found and found[path].has_files for path in sources}
+        return is_different
+
+
+def _had_no_data(container: ContainerInfo) -> bool:
+    """Whether it has run under an earlier release, with at most logs and caches as its data."""
+    has_run = container.has_run or container.data is None  # 0.15 did not store that
+    is_scratch_only = all(is_scratch(mount.target) for mount in container.data or ())
+    return container.may_have_data and container.other_mounts is None and has_run and is_scratch_only
+
+
+def _read(
+    paths: set[str], foreign: set[str], own: Sequence[Location]
+) -> tuple[dict[str, Directory], set[Location]]:
+    """The directories that exist, and the deleted ones among ``own``. Blocking."""
+    locations = filter(None, map(locate, paths | foreign))
+    found = {each.path: Directory(each, each.path in paths and has_files(each.path)) for each in locations}
+    return found, {location for location in own if location.path not in found and is_deleted(location)}

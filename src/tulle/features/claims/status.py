@@ -1,0 +1,141 @@
+"""Reports the containers and volumes that are not where a project's data is."""
+
+import shlex
+from collections.abc import Iterator
+
+from tulle.core.containers.inventory import ContainerInfo
+from tulle.core.core import Core
+from tulle.features.claims.ledger import Ledger
+from tulle.features.claims.observer import Observer
+from tulle.features.claims.refusals import claim_command, where, writer_of
+from tulle.features.claims.second_copies import SecondCopies
+from tulle.features.claims.subjects import project_of
+from tulle.mesh.peername import format_name
+from tulle.problems import Code, Problem, limited
+from tulle.resources.containers.data_owners import Cause, Obstacle
+from tulle.resources.containers.observations import LocalContainer
+from tulle.resources.containers.record import ClaimKind
+from tulle.resources.labels import REPLICATED
+
+MAX_PROBLEMS = 10
+
+
+class ClaimStatus:
+    def __init__(self, core: Core, ledger: Ledger, observer: Observer, copies: SecondCopies) -> None:
+        self._inventory, self._channel = core.inventory, core.runner.node.containers
+        self._ledger, self._observer, self._copies = ledger, observer, copies
+
+    def problems(self) -> list[Problem]:
+        found = [*self._second_copies(), *self._lost(), *self._outdated()]
+        for project in sorted(self._observer.projects):
+            found += self._of_containers(project) if self._ledger.of(project).claims else []
+        return limited(
+            found, MAX_PROBLEMS, "services have this problem", "`tulle project ls` lists the owners"
+        )
+
+    def _second_copies(self) -> Iterator[Problem]:
+        for container in sorted(self._copies.all(), key=lambda each: each.name):
+            if (obstacle := self._copies.obstacle(container)) is None:
+                continue
+            project, local = project_of(container), self._observer.current(container)
+            owner = self._inventory.network_owner(container) or container
+            facts = (
+                f"{container.shown} is a second copy of the service {local.service} of {project}, whose data"
+                f" {self._place(obstacle)}, so {owner.shown if container.network_of else 'it'} has no DNS"
+                " names and no connections"
+            )
+            remedy = (
+                f"run `{_stop(container)}` here; or, if this host has the right data, run"
+                f" {claim_command(project, writer_of(obstacle, local, ()))}"
+            )
+            yield Problem(Code.SECOND_COPY, facts, remedy, self._peers(obstacle))
+
+    def _of_containers(self, project: str) -> Iterator[Problem]:
+        owners, me, containers = self._ledger.of(project), self._ledger.me, self._observer.containers(project)
+        for local in {each.service: each for each in sorted(containers, key=lambda each: each.runs)}.values():
+            if (container := self._inventory.get(local.id)) is None:
+                continue
+            if not local.has_run and not local.is_one_off:
+                obstacle = owners.refusal(me, self._observer.current(container), containers)
+                if obstacle is not None and self._runs_nowhere(project, local.service):
+                    yield self._refused(project, local, obstacle)
+            elif local.runs and (not local.uses_tulle or owners.is_owner(me, local.service)):
+                obstacle = next(owners.foreign_mounts(me, local), None) or self._shared(project, local)
+                if obstacle is not None:
+                    yield self._separate(container, local, obstacle)
+
+    def _shared(self, project: str, local: LocalContainer) -> Obstacle | None:
+        """A volume that another host owns too, under another service or name, as 0.16 has allowed."""
+        owners, me = self._ledger.of(project), self._ledger.me
+        for mount in local.written:
+            others = [
+                claim for claim in owners.of_volume(mount.volume) if claim.host != me and not claim.is_shared
+            ]
+            if others:
+                return Obstacle(Cause.ELSEWHERE, mount, others)
+        return None
+
+    def _runs_nowhere(self, project: str, service: str) -> bool:
+        """Whether other services of its project have containers in the cluster, and this one has none."""
+        services = {record.service for record in self._channel.of_project(project) if not record.is_one_off}
+        return bool(services) and service not in services
+
+    def _refused(self, project: str, local: LocalContainer, obstacle: Obstacle) -> Problem:
+        facts = (
+            f"the service {local.service} of {project} runs nowhere: this host refuses it, because its data"
+            f" {self._place(obstacle)}"
+        )
+        remedy = "start it on the host with its data"
+        if writer := writer_of(obstacle, local, ()):
+            remedy += f"; or put the data here, and run {claim_command(project, writer)}"
+        return Problem(Code.SERVICE_REFUSED, facts, remedy, topic=f"{project} {local.service}")
+
+    def _separate(self, container: ContainerInfo, local: LocalContainer, obstacle: Obstacle) -> Problem:
+        facts = (
+            f"{container.shown} uses a separate copy of {obstacle.mount.volume.shown}, whose data"
+            f" {self._place(obstacle)}"
+        )
+        if local.uses_tulle and local.written:
+            remedy = (
+                "if the services must see the same files, run them on one host; otherwise give each its own"
+                f" volume, or the label {REPLICATED}=true"
+            )
+            return Problem(Code.SEPARATE_VOLUME, facts, remedy)
+        reason = "it ran like that before the upgrade" if local.uses_tulle else "it has no tulle network"
+        remedy = f"run `{_stop(container)}` here, and start {local.service} on the host with the data"
+        return Problem(Code.STALE_VOLUME, f"{facts}; it is not cut off, because {reason}", remedy)
+
+    def _lost(self) -> Iterator[Problem]:
+        for project in self._ledger.projects(ClaimKind.LOST):
+            owners = self._ledger.of(project)
+            for claim in filter(owners.lost.__contains__, owners.standing):
+                service = claim.service
+                yield Problem(
+                    Code.DATA_LOST,
+                    f"the data of the service {service} of {project} ({claim.detail}) has left the cluster"
+                    f" with {self._ledger.host_name(claim)}",
+                    f"restore it on a host, and run {claim_command(project, service)} there; or run"
+                    f" `tulle project release {shlex.join((project, service))}` to start without it",
+                    topic=f"{project} {service}",
+                )
+
+    def _outdated(self) -> Iterator[Problem]:
+        for mark in self._channel.claims(ClaimKind.OUTDATED):
+            is_in_use = self._ledger.of(mark.project).is_owner(mark.host, mark.service)  # as a further mount
+            if mark.host == self._ledger.me and not (mark.is_released or is_in_use):
+                facts = (
+                    f"the data of {mark.service} of {mark.project} on this host is outdated ({mark.detail})"
+                )
+                yield Problem(Code.OUTDATED_COPY, facts, "delete it when you no longer need it")
+
+    def _place(self, obstacle: Obstacle) -> str:
+        if obstacle.cause is Cause.OUTDATED:
+            return "is outdated here, and has no owner"
+        return f"is {where(obstacle, self._ledger)}"
+
+    def _peers(self, obstacle: Obstacle) -> tuple[str, ...]:
+        return tuple(format_name(claim.host) for claim in obstacle.claims if claim.host != self._ledger.me)
+
+
+def _stop(container: ContainerInfo) -> str:
+    return shlex.join((container.runtime, "stop", container.shown))

@@ -1,0 +1,59 @@
+"""Notices when a directory that no container uses is deleted, or gets its first file.
+
+No engine reports that for a bind mount or a restored backup. inotify would not see below the top directory,
+and would need a descriptor in each of the daemon's views of the file system.
+"""
+
+import asyncio
+from collections.abc import Callable, Mapping
+from itertools import islice
+
+from tulle.host.concurrency.checks import Check
+from tulle.host.containers.local_data import has_files, is_present
+
+FIRST_POLL, LAST_POLL = 0.1, 2.0
+"""Seconds between two looks. `down --volumes` deletes the volumes soon after the containers, and an `up` on
+another host may follow."""
+POLLED_AT_ONCE = 8
+"""So many of the latest projects are polled each time, and so many of the others in turn. So an idle host's
+cost does not grow with their number."""
+
+Expected = Mapping[str, bool | None]
+"""By path: whether the directory had files; None if it was missing."""
+
+
+class Watch:
+    """Calls ``changed`` with a project whose directories are no longer as expected."""
+
+    def __init__(self, changed: Callable[[str], None]) -> None:
+        self._changed = changed
+        self._expected: dict[str, Expected] = {}  # the latest project is last
+        self._turn, self._pause = 0, FIRST_POLL
+        self.check = Check("the data of stopped services", self._poll)
+
+    def expect(self, project: str, expected: Expected) -> None:
+        if self._expected.get(project, {}) == expected:
+            return
+        self._expected.pop(project, None)
+        if expected:
+            self._expected[project], self._pause = expected, FIRST_POLL
+            self.check.request()
+
+    async def _poll(self) -> float | None:
+        if not self._expected:
+            return None
+        self._turn = self._turn + POLLED_AT_ONCE if self._turn + POLLED_AT_ONCE < len(self._expected) else 0
+        polled = dict(islice(reversed(self._expected.items()), POLLED_AT_ONCE))
+        polled.update(islice(self._expected.items(), self._turn, self._turn + POLLED_AT_ONCE))
+        for project in await asyncio.to_thread(lambda: [name for name in polled if _differs(polled[name])]):
+            self._changed(project)
+        pause, self._pause = self._pause, min(1.5 * self._pause, LAST_POLL)
+        return pause
+
+
+def _differs(expected: Expected) -> bool:
+    """Blocking. Only an empty directory is listed."""
+    return any(
+        is_present(path) != (had_files is not None) or (had_files is False and has_files(path))
+        for path, had_files in expected.items()
+    )

@@ -1,0 +1,389 @@
+"""Decides one host's claims on the data and the name of one project, from the gossip and its observations.
+
+A claim begins when a container has run on a tulle network. What it loses to another host is *outdated* for
+good. It ends with its data, but not before the hosts that it has overruled have seen it.
+
+A host that has lost its state recognizes the claims of its previous peer ID by the fingerprints of their
+directories, and *inherits* them. A clone of a machine has the same fingerprints. So nothing is inherited from
+a host that is connected, or that has been connected for a while.
+"""
+
+from collections.abc import Hashable, Iterable, Mapping, Sequence
+from typing import NamedTuple
+
+from msgspec import structs
+
+from tulle.mesh.peername import PeerName
+from tulle.resources.containers.claims import (
+    FIRST,
+    KEPT_SECONDS,
+    PROVISIONAL,
+    aged,
+    covers,
+    ending,
+    rank,
+    volumes_of,
+    with_volumes,
+)
+from tulle.resources.containers.data_owners import DataOwners, scratch_keys
+from tulle.resources.containers.notices import NOTICE_KINDS, notices
+from tulle.resources.containers.observations import LocalContainer, Mount, Observations
+from tulle.resources.containers.record import Claim, ClaimKind, Storage, Volume
+
+CLONE_AFTER = 60.0
+"""Seconds for which a host with this host's directories must be connected to count as another machine. The
+previous peer ID may seem connected until it has timed out."""
+KEPT_AFTER_RETURN = 60.0
+"""Seconds for which a host that has returned without its state can still find its lost claims."""
+MAX_UNUSED = 256
+"""A host's limit for each kind of claim, among the projects that have no container there. A CI runner gives
+each job a new project name, and the directory that the jobs mount is never deleted."""
+
+Deadlines = Mapping[Hashable, float]
+
+
+class Plan(NamedTuple):
+    claims: list[Claim]
+    """All claims that this host should have for the project, except those on ports."""
+    deadlines: Deadlines
+    """For the next plan, which is due at the earliest of them."""
+    clones: set[PeerName]
+    """The hosts that have turned out to be other machines with this host's directories."""
+    erased: set[PeerName]
+    """Previous peer IDs of this host, whose claims would otherwise apply again. Erase them first, or their
+    data would count as lost."""
+    is_waiting: bool
+    """Whether it waits to learn if a connected host is this host's previous peer ID."""
+
+
+def plan(claims: Sequence[Claim], seen: Observations, deadlines: Deadlines, now: float) -> Plan:
+    """``claims`` are the project's, of all hosts. Plan again when the claims have changed, even by a plan."""
+    return _Planner(claims, seen, deadlines, now).run()
+
+
+def beyond_limit(unused: Iterable[Claim]) -> list[Claim]:
+    """The claims to drop. Those that a user has made stay, and then those whose services have run longest."""
+    by_kind: dict[ClaimKind, list[Claim]] = {}
+    for claim in sorted(unused, key=lambda claim: (claim.generation > FIRST, claim.tenure), reverse=True):
+        by_kind.setdefault(claim.kind, []).append(claim)
+    return [claim for claims in by_kind.values() for claim in claims[MAX_UNUSED:]]
+
+
+class _Planner:
+    def __init__(self, claims: Sequence[Claim], seen: Observations, deadlines: Deadlines, now: float) -> None:
+        self._seen, self._me, self._old_deadlines, self._now = seen, seen.host, deadlines, now
+        self._others = [claim for claim in claims if claim.host != seen.host]
+        self._own = {claim.key: claim for claim in claims if claim.host == seen.host}
+        self._index: DataOwners | None = None
+        self._deadlines: dict[Hashable, float] = {}
+        self._clones: set[PeerName] = set()
+        self._erased: set[PeerName] = set()
+        self._undecided: set[PeerName] = set()  # each may be this host's previous peer ID, or a clone
+        self._left_over: list[Volume] = []
+
+    def run(self) -> Plan:
+        if not self._seen.is_ephemeral:
+            self._inherit()
+            self._recover_lost()
+        for claim in self._mine(ClaimKind.DATA):
+            self._accept_losses(claim)
+        for container in sorted(self._seen.containers, key=lambda each: (not each.runs, each.id)):
+            if container.has_run and container.uses_tulle and not container.is_replicated:
+                self._follow_run(container)
+        for claim in self._mine(ClaimKind.DATA):
+            self._age_or_end(claim)
+        for mark in self._mine(ClaimKind.OUTDATED):
+            self._update_mark(mark)
+        self._update_statements()
+        if not self._seen.is_ephemeral:
+            self._update_name()
+            current = notices(self._owners, self._seen, self._left_over)
+            self._own = {key: claim for key, claim in self._own.items() if claim.kind not in NOTICE_KINDS}
+            self._own.update((notice.key, notice) for notice in current)
+        claims = [claim for claim in self._own.values() if claim.kind is not ClaimKind.PORT]
+        return Plan(claims, self._deadlines, self._clones, self._erased, bool(self._undecided))
+
+    # -- a previous peer ID ----------------------------------------------------------------------------------
+
+    def _inherit(self) -> None:
+        for claim in self._mine(ClaimKind.DATA):
+            if claim.previous_host in self._seen.connected:
+                self._drop(claim)
+        owners = self._owners
+        for twin in filter(self._is_twin, [*owners.standing, *owners.beaten, *owners.outdated()]):
+            own = self._own.get((ClaimKind.DATA, twin.project, twin.subject))
+            is_outdated = any(mark.service == twin.service for mark in self._mine(ClaimKind.OUTDATED))
+            if twin.host in self._seen.connected:
+                is_clone = self._is_due(("clone", twin.host), CLONE_AFTER)
+                (self._clones if is_clone else self._undecided).add(twin.host)
+            elif own is not None and own.generation > max(twin.generation, FIRST):  # a user has decided since
+                self._put(structs.replace(own, previous_host=twin.host))
+            elif not is_outdated:
+                self._put(structs.replace(twin, previous_host=twin.host))
+
+    def _recover_lost(self) -> None:
+        """A host that has left deletes its state, and may join again with its peer ID and its data."""
+        known = {claim.service for claim in (*self._mine(ClaimKind.DATA), *self._mine(ClaimKind.OUTDATED))}
+        for lost in filter(None, (claim.about for claim in self._owners.of_kind(ClaimKind.LOST))):
+            if lost.host == self._me and lost.service not in known and self._is_here(lost):
+                self._put(structs.replace(lost, generation=PROVISIONAL))
+
+    def _is_here(self, claim: Claim) -> bool:
+        here = {directory.location.fingerprint for directory in self._seen.directories.values()} - {""}
+        return any(location.fingerprint in here for location in claim.locations)
+
+    def _is_twin(self, claim: Claim) -> bool:
+        """Whether another host's claim is about this host's data."""
+        if claim.host == self._me or claim.host in self._seen.clones:
+            return False
+        return self._is_here(claim) or claim.host in self._seen.same_containers
+
+    # -- losses ----------------------------------------------------------------------------------------------
+
+    def _accept_losses(self, claim: Claim) -> None:
+        owners, volumes = self._owners, volumes_of(claim)
+        if self._waits(owners.of_service(claim.service)):
+            return
+        ended = owners.endings.of(claim)
+        kept = [] if ended else owners.kept_volumes(claim)
+        if claim.generation == PROVISIONAL:  # it was made before this host got its lost state back
+            kept = [
+                each for each in kept if not any(covers(mark, each) for mark in owners.outdated(self._me))
+            ]
+        if ended or len(kept) < len(volumes):
+            self._reduce(claim, kept)
+            lost = [volume for volume in volumes if volume not in kept]
+            self._mark(claim.service, lost, is_released=ended is not None and ended.is_released)
+
+    def _waits(self, claims: Iterable[Claim]) -> bool:
+        """Whether these claims may turn out to be this host's own."""
+        return any(claim.host in self._undecided for claim in claims)
+
+    def _mark(self, service: str, volumes: Iterable[Volume], *, is_released: bool = False) -> None:
+        """Store that this host's copy of these volumes is outdated."""
+        new = Claim(kind=ClaimKind.OUTDATED, project=self._seen.project, subject=service, volumes=())
+        old = self._own.get(new.key, structs.replace(new, is_released=True))
+        if used := [volume for volume in volumes if not volume.is_awaited]:
+            mark = structs.replace(old, is_released=is_released and old.is_released)
+            self._put(with_volumes(mark, _merged(volumes_of(old), used)))
+
+    def _update_mark(self, mark: Claim) -> None:
+        """A mark ends with its copy. A released copy becomes outdated when another host replaces it."""
+        kept, is_released = [], mark.is_released and not self._foreign(self._owners.of_service(mark.service))
+        for volume in volumes_of(mark):
+            owners = self._owners.of_volume(volume)
+            is_owned = len(owners) > len(self._foreign(owners))
+            if not (is_owned or self._is_gone(volume) or self._is_emptied(volume)):
+                kept.append(volume)
+                is_released = is_released and not owners
+        self._reduce(structs.replace(mark, is_released=is_released), kept)
+
+    def _foreign(self, claims: Iterable[Claim]) -> list[Claim]:
+        return [claim for claim in claims if claim.host != self._me]
+
+    # -- beginnings ------------------------------------------------------------------------------------------
+
+    def _follow_run(self, container: LocalContainer) -> None:
+        """Claim what a container has written to. What belongs to another host is outdated here."""
+        owners, service = self._owners, container.service
+        foreign = list(owners.foreign_mounts(self._me, container))
+        marks = [mark for mark in self._mine(ClaimKind.OUTDATED) if mark.service == service]
+        if any(self._waits(obstacle.claims) for obstacle in foreign) or (marks and not container.runs):
+            return
+        is_owner = owners.is_owner(self._me, service)
+        written = [self._located(mount) for mount in container.written]
+        is_deleted = not all(volume.locations or volume.storage is Storage.CONTAINER for volume in written)
+        if is_deleted and (container.is_removed or not container.runs):
+            return
+        if container.is_tolerated and not ((is_owner and written) or marks or self._seen.is_ephemeral):
+            if written or foreign:
+                shared = structs.replace(self._new_claim(container), generation=FIRST, is_shared=True)
+                self._put(with_volumes(structs.replace(shared, is_upgraded=True), written))
+            return
+        taken = {obstacle.mount.volume.key for obstacle in foreign}
+        self._mark(service, [volume for volume in written if volume.key in taken])
+        free = [volume for volume in written if volume.key not in taken]
+        if not free or self._seen.is_ephemeral:
+            return
+        if is_owner:
+            self._extend(container, free)
+        elif not foreign and (
+            container.runs or not owners.refusal(self._me, container, self._seen.containers)
+        ):
+            self._put(with_volumes(owners.endings.renewed(self._new_claim(container)), free))
+
+    def _new_claim(self, container: LocalContainer) -> Claim:
+        return Claim(
+            kind=ClaimKind.DATA,
+            project=self._seen.project,
+            subject=container.subject,
+            generation=PROVISIONAL if container.is_found else FIRST,
+            has_older_data=container.has_older_data,
+            volumes=(),
+        )
+
+    def _extend(self, container: LocalContainer, volumes: list[Volume]) -> None:
+        """Add a container's volumes to the claim of its service. The claim follows a new container name or
+        host name, but keeps the old one too while another host knows the service by it."""
+        own = [claim for claim in self._mine(ClaimKind.DATA) if claim.service == container.service]
+        best = max(own, key=lambda claim: (rank(claim), claim.subject == container.subject))
+        extended = with_volumes(best, _merged(*map(volumes_of, own), volumes))
+        if container.is_one_off or not container.runs:
+            self._put(extended)
+            return
+        self._put(
+            self._owners.endings.renewed(structs.replace(extended, subject=container.subject))
+            if container.subject != best.subject
+            else extended
+        )
+        in_use = {each.subject for each in self._seen.containers if not each.is_one_off}
+        for claim in own:
+            if claim.subject not in in_use and not self._is_held(claim):
+                self._drop(claim)
+
+    def _located(self, mount: Mount) -> Volume:
+        directory = self._seen.directories.get(mount.source)
+        return structs.replace(mount.volume, locations=(directory.location,) if directory else ())
+
+    # -- ageing and ends -------------------------------------------------------------------------------------
+
+    def _age_or_end(self, claim: Claim) -> None:
+        if claim not in self._owners.standing:  # it waits for a host that may be this host's previous ID
+            return
+        containers = [each for each in self._seen.containers if each.service == claim.service]
+        is_in_use = any(each.runs and each.uses_tulle for each in containers)
+        volumes = volumes_of(claim)
+        if not volumes:  # a tolerated reader
+            if not containers and self._is_due(("unused", claim.key), KEPT_SECONDS):
+                self._drop(claim)
+            return
+        kept = [each for each in volumes if not (self._is_gone(each) or _is_given_up(each, containers))]
+        named = [volume for volume in volumes if volume.storage is Storage.NAMED]
+        is_deleted = bool(named) and not is_in_use and all(map(self._is_gone, named))
+        if (is_deleted or len(kept) < len(volumes)) and not self._is_held(claim):
+            self._left_over += kept if is_deleted else []
+            self._reduce(claim, [] if is_deleted else kept)
+        if (current := self._own.get(claim.key)) is not None:
+            current = with_volumes(current, volumes_of(current))  # 0.16 may have stored it
+            self._put(aged(current, self._is_due, is_in_use=is_in_use, has_contact=self._seen.has_contact))
+
+    def _is_held(self, claim: Claim) -> bool:
+        """Whether another host's copy would take over without this claim. 0.16 never marks its copies."""
+        marked = {(mark.host, mark.service) for mark in self._owners.outdated()}
+        unmarked = {service for _, service in self._seen.cut_off_elsewhere - marked}
+        return bool(self._owners.overruled_by(claim)) or claim.service in unmarked
+
+    def _is_gone(self, volume: Volume) -> bool:
+        if volume.storage is Storage.CONTAINER:
+            existing = (each for each in self._seen.containers if not each.is_removed)
+            is_used = any(mount.volume.key == volume.key for each in existing for mount in each.written)
+            return not (is_used or volume.is_awaited) and self._seen.knows_all_containers
+        return bool(volume.locations) and self._seen.deleted >= set(volume.locations)
+
+    def _is_emptied(self, volume: Volume) -> bool:
+        """Whether an empty directory has replaced it. A copy on another disk is still the same data."""
+        found = [self._seen.directories.get(location.path) for location in volume.locations]
+        return bool(found) and all(
+            directory is not None
+            and not directory.has_files
+            and directory.location.fingerprint != location.fingerprint
+            for directory, location in zip(found, volume.locations, strict=True)
+        )
+
+    # -- the rest --------------------------------------------------------------------------------------------
+
+    def _update_statements(self) -> None:
+        """Of equal statements, that of the lowest peer ID remains."""
+        owners = self._owners
+        for claim in owners.standing:
+            for other in owners.overruled_by(claim) if claim.host == self._me else ():
+                if other in owners.lost and other in owners.beaten:
+                    self._put(ending(other))
+        owners, members = self._owners, self._seen.members
+        for own in (*self._mine(ClaimKind.LOST), *self._mine(ClaimKind.ENDED)):
+            about = own.about or own
+            if own.kind is ClaimKind.LOST and about.host in members:  # that host may need it
+                is_needed = not (
+                    owners.endings.of(about) or self._is_due(("back", own.key), KEPT_AFTER_RETURN)
+                )
+            elif own.kind is ClaimKind.LOST:
+                is_needed = about in owners.standing or about in owners.beaten
+            elif about.host in members:
+                is_needed = any(
+                    (claim.host, claim.key) == (about.host, about.key) and owners.endings.of(claim)
+                    for claim in owners.claims
+                )
+            else:  # the host may return with its data
+                is_needed = about.kind is ClaimKind.DATA
+            equal = (each for each in self._others if structs.replace(each, host=self._me) == own)
+            if not is_needed or any(each.host < self._me for each in equal):
+                self._drop(own)
+
+    def _update_name(self) -> None:
+        """Hosts share a project's name, so these claims never compete."""
+        seen, endings = self._seen, self._owners.endings
+        new = Claim(kind=ClaimKind.PROJECT, project=seen.project)
+        own = self._own.get(new.key)
+        if own is not None and endings.of(own):
+            self._drop(own)
+        elif running := [
+            each for each in seen.containers if each.directory and each.runs and each.uses_tulle
+        ]:
+            directory = seen.directories.get(running[0].directory)
+            locations = (directory.location,) if directory else ()
+            self._put(
+                structs.replace(own or endings.renewed(new), detail=running[0].directory, locations=locations)
+            )
+        elif own is not None and not own.is_confirmed:
+            # A project whose directory is elsewhere, as with DOCKER_HOST, ends with its containers. Not if
+            # other hosts have it too, because it could not return then.
+            is_abandoned = not seen.containers and len(self._owners.of_kind(ClaimKind.PROJECT)) == 1
+            if seen.deleted >= set(own.locations) if own.locations else is_abandoned:
+                self._drop(own)
+
+    @property
+    def _owners(self) -> DataOwners:
+        """With the changes so far."""
+        if self._index is None:
+            self._index = DataOwners([*self._others, *self._own.values()], self._seen.members)
+        return self._index
+
+    def _mine(self, kind: ClaimKind) -> list[Claim]:
+        return [claim for claim in self._own.values() if claim.kind is kind]
+
+    def _put(self, claim: Claim) -> None:
+        claim = structs.replace(claim, host=self._me)
+        if self._own.get(claim.key) != claim:
+            self._own[claim.key], self._index = claim, None
+
+    def _drop(self, claim: Claim) -> None:
+        del self._own[claim.key]
+        self._index = None
+
+    def _reduce(self, claim: Claim, volumes: Sequence[Volume]) -> None:
+        """Keep only these volumes of a claim, or end it if there are none."""
+        if volumes:
+            self._put(with_volumes(claim, volumes))
+            return
+        self._drop(claim)
+        if claim.previous_host and claim.kind is ClaimKind.DATA:
+            self._erased.add(claim.previous_host)
+
+    def _is_due(self, key: Hashable, seconds: float) -> bool:
+        self._deadlines[key] = self._old_deadlines.get(key, self._now + seconds)
+        return self._now >= self._deadlines[key]
+
+
+def _merged(*groups: Iterable[Volume]) -> list[Volume]:
+    """A later volume replaces an earlier one with its key."""
+    return list({volume.key: volume for group in groups for volume in group}.values())
+
+
+def _is_given_up(volume: Volume, containers: Sequence[LocalContainer]) -> bool:
+    """Whether a service was recreated without keeping data in a volume. A named volume that it no longer
+    mounts stays claimed, because the change may be a mistake."""
+    members = [each for each in containers if not each.is_one_off and not each.is_removed]
+    is_written = any(mount.volume.key == volume.key for each in containers for mount in each.written)
+    if is_written or not any(each.has_run for each in members):
+        return False
+    return volume.storage is not Storage.NAMED or volume.key in scratch_keys(members)

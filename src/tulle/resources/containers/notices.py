@@ -1,0 +1,63 @@
+"""Decides what a host tells others about files that it has without a claim.
+
+Such files belong to a project that runs on a bridge, that was down when tulle arrived, or whose backup a user
+has just restored. A *notice* keeps other hosts from starting first, with an empty copy. A volume that another
+host had first is a *latecomer* instead: it mostly has just the files of the image, and must not stop that
+host.
+"""
+
+from collections.abc import Iterable
+
+from msgspec import structs
+
+from tulle.resources.containers.claims import covers, volumes_of, with_volumes
+from tulle.resources.containers.data_owners import DataOwners, scratch_keys
+from tulle.resources.containers.observations import Access, Mount, Observations
+from tulle.resources.containers.record import Claim, ClaimKind, Storage, Volume
+
+NOTICE_KINDS = ClaimKind.UNCLAIMED, ClaimKind.LATECOMER
+
+
+def notices(owners: DataOwners, seen: Observations, left_over: Iterable[Volume]) -> list[Claim]:
+    """This host's notices and latecomers. ``left_over``: the directories of claims that have just ended."""
+    own = [claim for claim in owners.claims if claim.host == seen.host]
+    before = {claim.subject: claim for claim in own if claim.kind in NOTICE_KINDS}
+    remembered = [*left_over, *(volume for claim in before.values() for volume in volumes_of(claim))]
+    mounts = [
+        Mount(volume=volume, source=volume.locations[0].path) for volume in remembered if volume.locations
+    ]
+    mounts += [*seen.volumes, *(mount for container in seen.containers for mount in container.written)]
+    in_use = {mount.volume.key for each in seen.containers if each.runs for mount in each.written}
+    new = {mount.volume.key for mount in mounts if mount.is_new}
+    free = scratch_keys(seen.containers) | {
+        mount.volume.key for mount in seen.volumes if mount.access is Access.SCRATCH
+    }
+    accounted = [claim for claim in own if claim.kind in (ClaimKind.DATA, ClaimKind.OUTDATED)]
+    found = []
+    for key, mount in {mount.volume.key: mount for mount in mounts}.items():
+        is_accounted = any(covers(claim, mount.volume) for claim in accounted)
+        if key in free or is_accounted or mount.volume.storage is Storage.CONTAINER:
+            continue
+        old, directory = before.get(key), seen.directories.get(mount.source)
+        if directory is None:  # it may be on a disk that is not mounted
+            found += [old] if old is not None and not seen.deleted >= set(old.locations) else []
+        elif directory.has_files or key in in_use:
+            volume = structs.replace(mount.volume, locations=(directory.location,))
+            kind = _kind(
+                owners, seen, volume, old if old and old.locations == volume.locations else None, key in new
+            )
+            claim = Claim(host=seen.host, kind=kind, project=seen.project, subject=key, volumes=())
+            found.append(with_volumes(claim, [volume]))
+    return found
+
+
+def _kind(
+    owners: DataOwners, seen: Observations, volume: Volume, old: Claim | None, is_new: bool
+) -> ClaimKind:
+    if owners.of_volume(volume):
+        return ClaimKind.LATECOMER
+    if old is not None:
+        return old.kind
+    others = (notice for notice in owners.of_kind(ClaimKind.UNCLAIMED) if notice.host != seen.host)
+    is_late = is_new and any(covers(notice, volume) for notice in others)
+    return ClaimKind.LATECOMER if is_late else ClaimKind.UNCLAIMED

@@ -1,0 +1,92 @@
+"""What a host sees of one project: the input from which ``claim_plan`` decides its claims."""
+
+from collections.abc import Mapping, Sequence, Set
+from enum import Enum, auto
+
+import msgspec
+
+from tulle.mesh.peername import PeerName
+from tulle.resources.containers.record import Location, Volume
+
+
+class Access(Enum):
+    WRITES = auto()
+    """The container keeps data there."""
+    READS = auto()
+    SCRATCH = auto()
+    """The container writes what each host may have for itself, such as logs or a replica's data."""
+
+
+class Mount(msgspec.Struct, frozen=True, kw_only=True):
+    """A volume on this host. ``source`` is its directory, or "" for a data store's container."""
+
+    volume: Volume
+    source: str = ""
+    access: Access = Access.WRITES
+    has_files: bool = False
+    is_new: bool = False
+    """Compose has just created it, so its files can only come from the image."""
+
+
+class LocalContainer(msgspec.Struct, frozen=True, kw_only=True):
+    """A container of the project on this host. ``subject`` is the subject of its claim."""
+
+    id: str
+    subject: str
+    mounts: tuple[Mount, ...] = ()
+    directory: str = ""
+    """The directory of its project, if the project's name is generic and therefore claimed."""
+    is_one_off: bool = False
+    is_replicated: bool = False
+    has_older_data: bool = False
+    has_run: bool = False
+    runs: bool = False
+    """It runs, or has run since the last plan."""
+    uses_tulle: bool = True
+    is_found: bool = False
+    """It started before this daemon, so possibly outside of this cluster."""
+    is_tolerated: bool = False
+    """It ran under a release that saw no data in it, and may go on."""
+    is_removed: bool = False
+    """It was removed since the last plan."""
+
+    @property
+    def service(self) -> str:
+        return self.subject.partition(" ")[0]
+
+    @property
+    def written(self) -> list[Mount]:
+        return [mount for mount in self.mounts if mount.access is Access.WRITES]
+
+
+class Directory(msgspec.Struct, frozen=True):
+    location: Location
+    has_files: bool
+
+
+class Observations(msgspec.Struct, frozen=True, kw_only=True):
+    """One host's view of one project, at one moment."""
+
+    host: PeerName
+    project: str
+    is_ephemeral: bool = False
+    members: Set[PeerName]
+    """The hosts that have gossiped entries, reachable or not."""
+    connected: Set[PeerName] = frozenset()
+    """Those hosts with claims on the project that are reachable."""
+    has_contact: bool = True
+    """Whether this host is in a cluster with other hosts."""
+    containers: Sequence[LocalContainer] = ()
+    knows_all_containers: bool = True
+    volumes: Sequence[Mount] = ()
+    """The project's named volumes, including those without a container."""
+    directories: Mapping[str, Directory] = {}
+    """By path: those of the mounts and of the claims' locations that exist on this host."""
+    deleted: Set[Location] = frozenset()
+    """The locations that are known to be gone. A directory on an unmounted disk is only missing."""
+    same_containers: Set[PeerName] = frozenset()
+    """The other hosts whose records have the ID of one of ``containers``."""
+    clones: Set[PeerName] = frozenset()
+    """The other machines that are known to have the same directories as this host."""
+    cut_off_elsewhere: Set[tuple[PeerName, str]] = frozenset()
+    """The hosts and services of other hosts' second copies."""
