@@ -62,6 +62,15 @@ class Promise(Enum):
     ISOLATED_NAMES = "A container resolves only the names of its own networks."
     NAME_OWNER = "A name never resolves to a container that has inherited its address from an ephemeral host."
     POLICY_OWNER = "An allow rule for that name never admits such a container."
+    ONE_COPY = (
+        "Hosts that know of a claim use its volume on one host only, except where the owner of another "
+        "service mounts it too."
+    )
+    NO_OUTDATED_COPY = (
+        "Only a user's command puts an outdated copy into use, or starts an empty one while data is known "
+        "to exist or to have been lost."
+    )
+    OWNER_STARTS = "The owner of a service starts it, whichever hosts it reaches and whatever they start."
     NO_PLAINTEXT = (
         "In an encrypted cluster, no third host can read unicast between two hosts with keys, even while a "
         "daemon is down."

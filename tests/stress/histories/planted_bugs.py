@@ -25,8 +25,37 @@ _CUT_OFF = Promise.REACHABILITY, Promise.NAMES, Promise.NO_FALSE_FAILOVER
 """Hosts that do not find each other break all three."""
 _RELAYS = "sim/whole/test_kernel_relays.py"
 _HEIRS = "sim/members/test_ephemeral.py::test_its_names_do_not_pass_to_the_heirs_of_its_addresses"
+_CLAIMS = "sim/whole/test_claims.py"
 
 BUGS = {
+    "only-services-are-claimed": Bug(
+        (Promise.ONE_COPY,),
+        "resources/containers/data_owners.py",
+        "            elif owners:\n",
+        "            elif False:\n",
+        test=_CLAIMS,
+    ),
+    "a-copy-that-has-lost-is-forgotten": Bug(
+        (Promise.NO_OUTDATED_COPY,),
+        "resources/containers/claim_plan.py",
+        "if used := [volume for volume in volumes if not volume.is_awaited]:",
+        "if used := []:",
+        test=_CLAIMS,
+    ),
+    "data-of-a-removed-host-is-free": Bug(
+        (Promise.NO_OUTDATED_COPY,),
+        "resources/containers/departures.py",
+        "if has_volumes or any(",
+        "if False and any(",
+        test=_CLAIMS,
+    ),
+    "a-further-mount-stops-the-owner": Bug(
+        (Promise.OWNER_STARTS,),
+        "resources/containers/data_owners.py",
+        "        if self.is_owner(host, container.service):\n            return None\n",
+        "",
+        test=_CLAIMS,
+    ),
     "search-ends-after-an-hour": Bug(
         (*_CUT_OFF, Promise.AGREEMENT),
         "mesh/dialing/search.py",

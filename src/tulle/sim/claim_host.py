@@ -1,0 +1,158 @@
+"""A host with a disk and the containers of one Compose project, for simulations of the claims.
+
+It has the daemon's gossip channel and decisions. Only the observations come from a model.
+"""
+
+from collections.abc import Iterator, Set
+from dataclasses import dataclass, field
+from itertools import count
+
+from tulle.instant import Instant
+from tulle.mesh.peername import PeerName
+from tulle.resources.containers.channel import ContainersChannel
+from tulle.resources.containers.claim_commands import released_by, takeover
+from tulle.resources.containers.claim_plan import Deadlines, plan
+from tulle.resources.containers.claims import ending
+from tulle.resources.containers.data_owners import DataOwners
+from tulle.resources.containers.observations import Access, Directory, LocalContainer, Mount, Observations
+from tulle.resources.containers.record import ContainerRecord, HostRecord, Location, Storage, Volume
+
+PROJECT = "shop"
+SERVICES: dict[str, dict[str, Access]] = {
+    "db": {"data": Access.WRITES},
+    "postgres": {"data": Access.WRITES},  # db after a rename
+    "backup": {"data": Access.READS},
+    "web": {"uploads": Access.WRITES},
+    "worker": {"uploads": Access.WRITES},
+    "search": {"index": Access.WRITES, "uploads": Access.WRITES},
+    "wiki": {"./pages": Access.WRITES},
+    "proxy": {"./pages": Access.READS},
+    "queue": {"queue:": Access.WRITES},  # a data store without a volume
+}
+"""The mounts of each service, by the name of their volume."""
+
+
+@dataclass(eq=False)
+class Copy:
+    """A volume on one host."""
+
+    location: Location
+    has_files: bool = False
+
+
+@dataclass
+class Container:
+    has_run: bool = False
+    runs: bool = False
+
+
+@dataclass
+class ClaimHost:
+    id: PeerName
+    disk: dict[str, Copy] = field(default_factory=dict)
+    containers: dict[str, Container] = field(default_factory=dict)
+    """By service."""
+    is_on: bool = True
+    _deadlines: Deadlines = field(default_factory=dict)
+    _serials: Iterator[int] = field(default_factory=count)
+
+    def __post_init__(self) -> None:
+        self.channel = ContainersChannel(HostRecord(host=self.id, name=str(self)))
+
+    def __str__(self) -> str:
+        return f"h{self.id}"
+
+    @property
+    def owners(self) -> DataOwners:
+        return DataOwners(self.channel.project_claims(PROJECT), self.channel.peers)
+
+    # -- what users do ---------------------------------------------------------------------------------------
+
+    def create(self, service: str) -> None:
+        self.containers.setdefault(service, Container())
+        for name in SERVICES[service].keys() - self.disk.keys():
+            self.disk[name] = Copy(Location(name, "/", f"{self} {name} {next(self._serials)}"))
+
+    def start(self, service: str) -> bool:
+        """Returns whether the start was allowed."""
+        self.create(service)
+        if self.owners.refusal(self.id, self._observed(service), map(self._observed, self.containers)):
+            return False
+        self.containers[service] = Container(has_run=True, runs=True)
+        self.channel.put(ContainerRecord(id=f"{self} {service}", project=PROJECT, service=service))
+        return True
+
+    def down(self, *, with_volumes: bool) -> None:
+        for service in self.containers:
+            self.channel.remove(f"{self} {service}")
+        self.containers.clear()
+        for name in list(self.disk):
+            if with_volumes or _volume(name).storage is Storage.CONTAINER:
+                del self.disk[name]
+
+    def claim(self, service: str) -> None:
+        self.create(service)
+        for claim in takeover(
+            self.owners, self.id, PROJECT, service, list(map(self._observed, self.containers))
+        ):
+            self.channel.claim(claim)
+
+    def release(self, service: str) -> None:
+        owners = self.owners
+        for claim in released_by(owners, service):
+            self.channel.claim(ending(claim, is_released=claim in owners.standing))
+
+    # -- what the daemon does --------------------------------------------------------------------------------
+
+    def serving(self) -> list[str]:
+        """The services that run, and are not cut off."""
+        owners, running = self.owners, (name for name, each in self.containers.items() if each.runs)
+        return [name for name in running if self.is_on and not owners.obstacle(self.id, self._observed(name))]
+
+    def hear(self, other: ClaimHost, hosts: Set[PeerName], now: Instant) -> None:
+        for payload in other.channel.encode_some("", frozenset(hosts), now):
+            self.channel.merge("", payload, other.id, False, now)
+
+    def reconcile(self, connected: Set[PeerName], now: Instant) -> None:
+        claims = self.channel.project_claims(PROJECT)
+        own = [claim for claim in claims if claim.host == self.id]
+        seen = Observations(
+            host=self.id,
+            project=PROJECT,
+            members=self.channel.peers,
+            connected=connected,
+            containers=list(map(self._observed, self.containers)),
+            volumes=[
+                self._mount(name, Access.WRITES)
+                for name in self.disk
+                if _volume(name).storage is Storage.NAMED
+            ],
+            directories={name: Directory(copy.location, copy.has_files) for name, copy in self.disk.items()},
+            deleted={each for claim in own for each in claim.locations if each.path not in self.disk},
+        )
+        result = plan(claims, seen, self._deadlines, now.mono)
+        self._deadlines = result.deadlines
+        for claim in result.claims:
+            self.channel.claim(claim)
+        for claim in own:
+            if claim.key not in {each.key for each in result.claims}:
+                self.channel.release(claim)
+
+    def _observed(self, service: str) -> LocalContainer:
+        container = self.containers[service]
+        return LocalContainer(
+            id=f"{self} {service}",
+            subject=service,
+            mounts=tuple(self._mount(name, access) for name, access in SERVICES[service].items()),
+            has_run=container.has_run,
+            runs=container.runs,
+        )
+
+    def _mount(self, name: str, access: Access) -> Mount:
+        return Mount(volume=_volume(name), source=name, access=access, has_files=self.disk[name].has_files)
+
+
+def _volume(name: str) -> Volume:
+    if name.startswith("./"):
+        return Volume(storage=Storage.DIRECTORY, key=f"wiki:{name[1:]}", path=name[2:], shown=name)
+    return Volume(storage=Storage.CONTAINER if ":" in name else Storage.NAMED, key=name, shown=name)
