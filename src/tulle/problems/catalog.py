@@ -372,6 +372,12 @@ class Code(Enum):
 
     # -- Networks and DNS -----------------------------------------------------------------------------------
 
+    ADDRESSES_UNSTABLE = (
+        Severity.INFO,
+        "Docker chooses a network's addresses on this host, so services can swap them when they restart.",
+        "Stop all containers of that network on this host for 10 seconds. If the network must keep its ID or"
+        " is very small, give its containers fixed addresses.",
+    )
     NETWORK_SPLIT = (
         Severity.ERROR,
         "Containers use different definitions of one network, and do not reach each other.",

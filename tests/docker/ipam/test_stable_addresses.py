@@ -63,11 +63,13 @@ def test_an_existing_network_gets_tulles_allocator_when_its_containers_stop(join
     before = addresses(first, ("web", "admin"), "blog")
     second.wait_network("blog")
     serve(second, "proxy", "blog")
+    wait_until(lambda: "stop all its containers" in first.host.view("status"))
     first.docker("stop", "--time", "0", *before)
     wait_until(lambda: ipam_driver(first, "blog") == "tulle")
     for name in ("admin", "web"):
         wait_until(lambda name=name: first.docker("start", name))
     assert addresses(first, before, "blog") == before
+    assert "addresses-unstable" not in first.host.view("status")
 
 
 def test_another_host_gets_a_reserved_address_only_if_nothing_else_is_free(joined: list[Engine]) -> None:

@@ -40,4 +40,5 @@ def test_ids_last_in_a_partition_and_equal_networks_merge_afterwards(joined: lis
     wait_reached(two, "member", "10.77.0.10")
     assert (one.pid("db"), two.pid("web")) == pids
     wait_until(lambda: all(len(host.json("network", "ls")["networks"]) == 2 for host in lab.hosts))
-    wait_until(lambda: all("no problems" in host.view("status") for host in lab.hosts))
+    codes = {"addresses-unstable"}  # the winners keep Docker's allocator
+    wait_until(lambda: {each["Code"] for host in lab.hosts for each in host.report()["Problems"]} <= codes)

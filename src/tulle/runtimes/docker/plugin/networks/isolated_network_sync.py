@@ -20,7 +20,7 @@ lost). Docker removes unused networks with ``prune``, and tulle restores those t
 
 import asyncio
 import logging
-from collections.abc import Callable, Mapping, Sequence, Set
+from collections.abc import Callable, Iterator, Mapping, Sequence, Set
 from contextlib import ExitStack, nullcontext, suppress
 from functools import partial
 
@@ -47,6 +47,7 @@ from tulle.runtimes.docker.plugin.networks.network_plan import Action, Create, R
 from tulle.runtimes.docker.plugin.networks.network_problems import (
     renamed_network,
     subnet_shortage,
+    unstable_addresses,
     unusable_network,
 )
 from tulle.runtimes.docker.plugin.networks.network_publisher import NetworkPublisher
@@ -364,10 +365,19 @@ class IsolatedNetworkSync(NetworkSync):
         return {name: here for name, here in names.items() if here != name}
 
     def problems(self) -> list[Problem]:
-        """Which cluster-wide networks containers here cannot join, or not by their name, and whether they
-        leave Docker too few subnets."""
+        """Which cluster-wide networks containers here cannot join, or not by their name, whether they
+        leave Docker too few subnets, and where Docker chooses addresses."""
         renamed = [renamed_network(*names, self._listed.values()) for names in self.renamed().items()]
-        return renamed + self._subnet_shortage
+        return [*renamed, *self._subnet_shortage, *self._unstable_addresses()]
+
+    def _unstable_addresses(self) -> Iterator[Problem]:
+        channel = self.networks.channel
+        for record in self._records.all():
+            listed, network = self._listed.get(record.ident), channel.live.get(record.network_id)
+            if record.own_ipam or listed is None or network is None:
+                continue
+            if channel.hosts.uses(network.id) and len(channel.hosts.users(network)) > 1:
+                yield unstable_addresses(listed, network, self.is_pinned(record))
 
     @property
     def pinned(self) -> Set[str]:

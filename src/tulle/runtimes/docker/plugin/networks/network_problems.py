@@ -9,9 +9,11 @@ from tulle.errors import StorageError, UserError
 from tulle.networks.definitions import compose_project
 from tulle.networks.docker_subnets import DOCKER, MAX_HELD, count_free
 from tulle.networks.endpoints import Endpoint
+from tulle.networks.network import Network
 from tulle.problems import Code, Problem
 from tulle.runtimes.docker.client import DockerClient
 from tulle.runtimes.docker.plugin.networks.engine_networks import ListedNetwork
+from tulle.runtimes.docker.plugin.networks.id_keeping import keeps_dockers_ipam
 from tulle.runtimes.docker.plugin.networks.network_records import IGNORED, NetworkRecords, Scope
 from tulle.runtimes.docker.plugin.socket.responder import NOT_READY
 
@@ -97,6 +99,23 @@ def shared_projects(networks: Collection[ListedNetwork], records: NetworkRecords
         for network in sorted(networks, key=lambda network: network.name)
         if network.id in shared and compose_project(network.labels) and network.ipam.driver == network.driver
     ]
+
+
+def unstable_addresses(listed: ListedNetwork, network: Network, is_pinned: bool) -> Problem:
+    """Docker's IPAM driver allocates on a network whose containers may have clients on other hosts."""
+    facts = (
+        f"Docker chooses the addresses of the network {listed.name} here, so its services can swap addresses"
+        " when they restart, and clients on other hosts would reach the wrong service"
+    )
+    remedy = "stop all its containers on this host for 10 seconds; then tulle chooses the addresses"
+    if keeps_dockers_ipam(listed, network):
+        remedy = (
+            "give its containers here fixed addresses (ipv4_address, --ip), or create the network again"
+            " with `tulle network create`"
+        )
+    elif is_pinned:
+        remedy = f"remove the containers that were created with this network's ID, and {remedy}"
+    return Problem(Code.ADDRESSES_UNSTABLE, facts, remedy)
 
 
 def refused_removal(name: str, error: Exception) -> Problem:

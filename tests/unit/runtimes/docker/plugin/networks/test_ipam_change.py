@@ -6,7 +6,10 @@ from typing import Any, cast
 import msgspec
 import pytest
 
-from runtimes.docker.plugin.networks.sync_lab import PROJECT, FakeEngine, Here, new_engine
+from runtimes.docker.plugin.networks.sync_lab import PROJECT, FakeEngine, Here, new_engine, use_elsewhere
+from testlib.problem_codes import provoked_alone
+from tulle.networks.host_advertisements import uses_network
+from tulle.problems import Code
 from tulle.runtimes.docker.plugin.networks import isolated_network_sync
 from tulle.runtimes.docker.plugin.networks.copy_settings import creation_request, definition_of_copy
 from tulle.runtimes.docker.plugin.networks.engine_networks import ListedNetwork
@@ -79,6 +82,20 @@ async def test_an_existing_network_changes_when_none_of_its_containers_runs(engi
     engine.network_mode = "shop"
     await engine.synchronize()
     assert (ipam_drivers(engine), here.all()) == (["tulle"], [network])
+
+
+@pytest.mark.parametrize(("by_api", "remedy"), [(False, "for 10 seconds"), (True, "fixed addresses")])
+async def test_dockers_allocator_is_reported_if_other_hosts_have_containers(
+    engine: FakeEngine, by_api: bool, remedy: str
+) -> None:
+    here, make = cast(Here, engine.ours.networks), engine.make_by_api if by_api else engine.make
+    network = await engine.ours.publish(make("shop", SUBNET))
+    here.in_use = {network.id}
+    here.channel.advertise("web", network, [uses_network(network)])
+    await engine.synchronize()
+    assert engine.problems() == []
+    use_elsewhere(engine, network)
+    assert remedy in provoked_alone(Code.ADDRESSES_UNSTABLE, engine.problems())
 
 
 @pytest.mark.parametrize("gateway", ["172.18.0.1", "172.18.0.254"])
