@@ -21,7 +21,7 @@ async def alias_of(device: str) -> str:
 def _set(device: str, text: str) -> None:
     with Rtnl() as rtnl:
         if rtnl.get(netlink.get_link(device)) is not None:
-            rtnl.send([netlink.set_named_link(device, [("IFLA_IFALIAS", text)])])
+            rtnl.send([netlink.set_named_link(device, alias=text)])
 
 
 def _get(device: str) -> str:

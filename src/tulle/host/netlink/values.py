@@ -11,7 +11,7 @@ from typing import Any, Self, cast
 import msgspec
 
 from tulle.host.netlink.encoding import Decoded, Response
-from tulle.host.netlink.keywords import RULE_ATTRIBUTES, BridgeOption, PortOption, RuleKeywords
+from tulle.host.netlink.keywords import RULE_ATTRIBUTES, BridgeOption, PortOption, RuleKeywords, VxlanOption
 
 IFF_UP, IFF_NOARP, _IFF_LOWER_UP = 0x1, 0x80, 0x10000
 NUD_NOARP, NUD_PERMANENT = 0x40, 0x80
@@ -71,7 +71,7 @@ class Link(msgspec.Struct, frozen=True):
     def has_carrier(self) -> bool:
         return bool(self.flags & _IFF_LOWER_UP)
 
-    def option(self, name: str) -> Any:
+    def option(self, name: BridgeOption | VxlanOption) -> Any:
         """An option of its ``kind``; None if this kernel lacks it."""
         return Decoded(self.encoded_options).get_attr(name)
 

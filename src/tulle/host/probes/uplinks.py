@@ -6,7 +6,6 @@ Egress gateways use this to notice that they cannot reach an external subnet. Th
 neighbours whose ARP replies show that the path works: the router, or a few machines in a connected subnet.
 """
 
-import errno
 import secrets
 import socket
 import struct
@@ -16,15 +15,13 @@ from ipaddress import ip_address, ip_network
 
 from tulle.datapath.checksum import checksum
 from tulle.host.netlink import requests as netlink
-from tulle.host.netlink.requests import Request, Rtnl
+from tulle.host.netlink.requests import Rtnl
 from tulle.host.netlink.values import Route
 from tulle.host.reconcile.routing_rules import OWN_TABLES
 from tulle.resources.egress import INTERNET, Address, RouteFailure, Subnet, examples
 
 _REACHABLE, _SILENT, _FIXED = 0x02, 0x01 | 0x20, 0x40 | 0x80
 """Neighbour states (NUD): reachable; incomplete or failed; no ARP or permanent."""
-_USE = 0x01
-"""``NTF_USE``: the kernel probes a neighbour as if a packet was sent to it."""
 _MAX_WITNESSES = 4
 """Limit for the neighbours that are probed in a directly connected subnet."""
 _ECHO = struct.Struct("!BBHI")
@@ -108,7 +105,7 @@ class NextHops:
         states = {neighbour.ip: neighbour.state for neighbour in listed}
         self._witnesses = [router] if router else self._choose_witnesses(states)
         probed = [witness for witness in self._witnesses if not states.get(witness, 0) & _FIXED]
-        rtnl.send([_probe_request(index, next_hop) for next_hop in probed])
+        rtnl.send([netlink.probe_neighbour(index, next_hop) for next_hop in probed])
         if probed and all(states.get(witness, 0) & _SILENT for witness in self._witnesses):
             return f"{', '.join(probed)} {'does' if len(probed) == 1 else 'do'} not answer"
         return ""
@@ -123,12 +120,6 @@ class NextHops:
         kept = [witness for witness in self._witnesses if witness in resolved]
         best_first = dict.fromkeys([*kept, *reachable, *self._witnesses, *resolved])
         return [address for address in best_first if ip_address(address) in self._subnet][:_MAX_WITNESSES]
-
-
-def _probe_request(index: int, address: str) -> Request:
-    fields = {"family": netlink.FAMILY[ip_address(address).version], "ifindex": index, "flags": _USE}
-    gone = frozenset({errno.ENODEV})
-    return Request(netlink.NEWNEIGH, netlink.CREATE | netlink.REPLACE, fields, [("NDA_DST", address)], gone)
 
 
 class Ping:

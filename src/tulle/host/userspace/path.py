@@ -166,7 +166,7 @@ def _open_tap(name: str, mtu: int, switch: Switch) -> BridgeTap:
     try:
         sysctl.write({f"ipv6/conf/{name}/disable_ipv6": "1"})
         with Rtnl() as rtnl:
-            rtnl.send([netlink.set_link(tap.ifindex, [("IFLA_MTU", mtu)], up=True)])
+            rtnl.send([netlink.set_link(tap.ifindex, mtu=mtu, up=True)])
     except BaseException:
         tap.close()
         raise
