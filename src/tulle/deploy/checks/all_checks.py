@@ -14,6 +14,7 @@ CHECKS = (
     containers.exempt_containers,
     containers.narrower_rules,
     cluster.failing_gateways,
+    cluster.copies_on_ephemeral_host,
 )
 
 

@@ -1,9 +1,10 @@
-"""Checks whether this host would still start, and whether its egress gateways would still forward."""
+"""Checks whether this host would still start, forward as an egress gateway, and run its services."""
 
 from collections.abc import Iterator
 
 from tulle.deploy.checks.results import Finding
 from tulle.deploy.checks.running_host import RunningHost
+from tulle.resources.labels import REPLICATED
 
 
 def not_set_up(host: RunningHost) -> Iterator[Finding]:
@@ -25,4 +26,23 @@ def failing_gateways(host: RunningHost) -> Iterator[Finding]:
                 f"containers would no longer reach {gateway['subnet']}, because the check of {check} fails on"
                 " all hosts of its gateway",
                 "repair the gateway, or repeat `tulle gateway add` with a `--check` address that responds",
+            )
+
+
+def copies_on_ephemeral_host(host: RunningHost) -> Iterator[Finding]:
+    """In 0.16, an ephemeral host ignores the claims of other hosts."""
+    if not any(row.role == "ephemeral" and row.name == host.report.router.name for row in host.report.hosts):
+        return
+    owners = {
+        (claim["project"], claim["service"].partition(" ")[0]): claim["host"]
+        for claim in host.get("claims")["claims"]
+        if claim["kind"] == "data"
+    }
+    for container in host.containers.values():
+        labels = container.labels
+        owner = owners.get((labels.project, labels.service))
+        if owner and container.id in host.attached and not labels.is_on(REPLICATED):
+            yield Finding(
+                f"{container.shown} would be cut off, because the data of its service is on {owner}",
+                f"remove it here, or add the label {REPLICATED}=true if each host has its own data",
             )
