@@ -49,3 +49,34 @@ def test_containers_from_before_0_16(lab: Lab) -> None:
     upgrade(host)
     wait_until(lambda: accepted(host)["pod"] == [] and "8443/tcp" not in host.tulle("port", "ls"))
     assert accepted(host)["plain"] is None
+
+
+def test_ambiguous_labels_and_a_shared_bridge(lab: Lab) -> None:
+    engine, host = released_engine(lab)
+    host.launch()
+    engine.wait_network()
+    engine.docker("network", "create", "proxy")
+    run(engine, "clear", "--label=tulle.allow=web, backup:5432")
+    run(engine, "ambiguous", "--label=tulle.allow=web,backup:5432")
+    run(engine, "stopped", "--label=tulle.allow=outside:80 from 198.51.100.0/24")
+    engine.docker("kill", "stopped")
+    run(engine, "db", "--label=tulle.allow=shop:80, outside:80")
+    engine.docker("network", "connect", "proxy", "db")
+    for name in ("shop", "blog"):
+        run(engine, name, network="proxy")
+    address = engine.inspect("db")["NetworkSettings"]["Networks"]["proxy"]["IPAddress"]
+
+    def reaching_db() -> set[str]:
+        ping = f"ping -c1 -W2 {address} >/dev/null && echo reached || true"
+        return {name for name in ("shop", "blog") if "reached" in engine.inside(name, "sh", "-c", ping)}
+
+    wait_until(lambda: len(losses(host)) == 3, 60, interval=1)
+    ambiguous, stopped, bridge = sorted(losses(host))
+    assert ambiguous.startswith("ambiguous accepts web, backup:5432 now")
+    assert "write 'web:5432, backup:5432'" in ambiguous
+    assert stopped.startswith("if stopped is connected again")
+    assert bridge.startswith("on the network proxy, db would refuse blog;")
+    assert reaching_db() == {"shop", "blog"}
+    upgrade(host)
+    wait_until(lambda: reaching_db() == {"shop"}, 60)
+    assert accepted(host)["ambiguous"] == ["web:5432", "backup:5432"]

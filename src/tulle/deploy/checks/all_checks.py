@@ -1,7 +1,7 @@
 """Runs the upgrade checks on one host."""
 
 from tulle import __version__
-from tulle.deploy.checks import cluster, containers, firewall
+from tulle.deploy.checks import cluster, containers, firewall, other_networks
 from tulle.deploy.checks.results import CheckResult, Finding
 from tulle.deploy.checks.running_host import RunningHost
 from tulle.errors import UserError
@@ -13,6 +13,8 @@ CHECKS = (
     firewall.published_ports,
     containers.exempt_containers,
     containers.narrower_rules,
+    containers.stopped_containers,
+    other_networks.other_networks,
     cluster.failing_gateways,
     cluster.copies_on_ephemeral_host,
 )

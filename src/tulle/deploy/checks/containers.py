@@ -62,6 +62,16 @@ def narrower_rules(host: RunningHost) -> Iterator[Finding]:
             yield Finding(f"{container.shown} accepts {now} now, but its rules would {reason}", remedy)
 
 
+def stopped_containers(host: RunningHost) -> Iterator[Finding]:
+    """Their rules are not known to be narrower than before, but their labels are not valid as written."""
+    stored = PolicyStore(host.records, keep=lambda _: None)
+    for container in host.containers.values():
+        problem = decide(stored.get(container.id), None, container.labels, default_deny=False).problem
+        if problem is not None and container.id not in host.attached and container.networks:
+            loss = f"if {container.shown} is connected again, its rules would {problem.reason}"
+            yield Finding(loss, problem.remedy)
+
+
 def exempt_containers(host: RunningHost) -> Iterator[Finding]:
     """0.16 has left the behaviour of 0.15 to the containers that existed at its first start."""
     for problem in host.problems("policy-bypassed"):
