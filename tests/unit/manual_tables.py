@@ -1,4 +1,4 @@
-"""Writes the manual's numeric limits and metrics from the source.
+"""Writes the manual's numeric limits, metrics and formats from the source.
 
 Run ``.venv/bin/python tests/unit/manual_tables.py``. ``test_manual.py`` fails while a page is outdated.
 """
@@ -6,9 +6,11 @@ Run ``.venv/bin/python tests/unit/manual_tables.py``. ``test_manual.py`` fails w
 import dataclasses
 import pkgutil
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from pathlib import Path
 
+import formats
+from msgspec.inspect import type_info
 from report.reports import troubled
 
 from tulle.config.options import LaunchOptions
@@ -98,21 +100,44 @@ def _metrics(_present: Rows) -> Rows:
     return sorted(rows)
 
 
-TABLES: dict[str, tuple[str, Callable[[Rows], Rows]]] = {
-    "reference/platforms.md": ("| Area | Limit | Value | At the limit |", _limits),
-    "dev/limits.md": ("| Area | Limit | Value | At the limit |", _limits),
-    "reference/metrics.md": ("| Metric | Labels | Meaning |", _metrics),
+def _formats(find: Callable[[], Mapping[str, formats.Parts]]) -> Callable[[Rows], Rows]:
+    """The names and fields are generated. The last column is edited in the page."""
+
+    def rows(present: Rows) -> Rows:
+        descriptions = {name: description for name, _, description in present}
+        return [
+            [f"`{name}`", _fields(parts), descriptions.get(f"`{name}`", "")]
+            for name, parts in sorted(find().items())
+        ]
+
+    return rows
+
+
+def _fields(parts: formats.Parts) -> str:
+    outlines = {label: f"`{formats.outline(type_info(kind))}`" for label, kind in parts.items()}
+    return "; ".join(f"{label}: {outline}" if label else outline for label, outline in outlines.items())
+
+
+TABLES: dict[str, dict[str, Callable[[Rows], Rows]]] = {
+    "reference/platforms.md": {"| Area | Limit | Value | At the limit |": _limits},
+    "dev/limits.md": {"| Area | Limit | Value | At the limit |": _limits},
+    "reference/metrics.md": {"| Metric | Labels | Meaning |": _metrics},
+    "dev/formats.md": {
+        "| Record | Fields | Content |": _formats(formats.records),
+        "| Channel | Fields | Content |": _formats(formats.channels),
+        "| Subject | Fields | Purpose |": _formats(formats.requests),
+    },
 }
-"""For each page, the header of its table, and the function that makes the new rows from the present rows."""
+"""For each page, the headers of its tables, and the functions that make new rows from the present rows."""
 
 
 def updated(page: str) -> str:
-    header, generate = TABLES[page]
     lines = (DOCS / page).read_text().split("\n")
-    first = lines.index(header) + 2
-    end = lines.index("", first)
-    present = [[cell.strip() for cell in line.split("|")[1:-1]] for line in lines[first:end]]
-    lines[first:end] = [f"| {' | '.join(row)} |".replace("|  |", "| |") for row in generate(present)]
+    for header, generate in TABLES[page].items():
+        first = lines.index(header) + 2
+        end = lines.index("", first)
+        present = [[cell.strip() for cell in line.split("|")[1:-1]] for line in lines[first:end]]
+        lines[first:end] = [f"| {' | '.join(row)} |".replace("|  |", "| |") for row in generate(present)]
     return "\n".join(lines)
 
 
