@@ -105,11 +105,11 @@ class DataOwners:
         return next(self.foreign_mounts(host, container), None)
 
     def foreign_mounts(self, host: PeerName, container: LocalContainer) -> Iterator[Obstacle]:
-        """The mounts of a container whose data is not this host's, those that it writes to first."""
+        """The mounts of a container whose data is not this host's, the most important one first."""
         if container.is_replicated:
             return
         of_service = [] if self.is_owner(host, container.service) else self.of_service(container.service)
-        for mount in sorted(container.mounts, key=lambda mount: mount.access is not Access.WRITES):
+        for mount in sorted(container.mounts, key=_importance):
             owners = self.of_volume(mount.volume)
             if mount.access is Access.WRITES and of_service:
                 yield self._owned(mount, of_service)
@@ -157,6 +157,11 @@ def scratch_keys(containers: Iterable[LocalContainer]) -> set[str]:
         for mount in container.mounts:
             keys[mount.access].add(mount.volume.key)
     return keys[Access.SCRATCH] - keys[Access.WRITES] - {""}
+
+
+def _importance(mount: Mount) -> tuple[bool, bool, bool]:
+    """Users copy directories with settings to each host, so a refusal should name another mount."""
+    return mount.access is not Access.WRITES, mount.volume.storage is not Storage.NAMED, mount.has_files
 
 
 def _displaces(better: Claim, claim: Claim) -> bool:

@@ -254,3 +254,12 @@ async def test_an_idle_host_looks_at_a_limited_number_of_directories_in_turns(
         assert len(set(looks)) <= 8  # the daemon's own poll may run at the same time
         seen.update(looks)
     assert (len(seen), site.rig.channel.generation) == (9, generation)
+
+
+async def test_copied_settings_are_not_offered_as_the_right_data(site: Site) -> None:
+    site.hear(DB)
+    (site.directory / "config").mkdir(parents=True)
+    (site.directory / "config/settings").touch()
+    refusal = await site.create(site.container("db", "./config:/config", "data:/data"))
+    assert "(the volume data)" in refusal
+    assert "here too" not in refusal
