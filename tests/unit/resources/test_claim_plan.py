@@ -148,6 +148,13 @@ def test_a_host_that_has_left_and_returns_without_its_state_gets_its_claims_back
     assert own(planned([lost], observed())) == []
 
 
+def test_a_directory_from_a_common_machine_image_makes_no_previous_peer_id() -> None:
+    theirs = with_volumes(claim(OTHER), [*claim(OTHER, DATA).volumes, *claim(OTHER, INIT, disk=ME).volumes])
+    assert not DataOwners(planned([theirs], observed(DATA, INIT, connected=set())), MEMBERS).is_owner(
+        ME, "db"
+    )
+
+
 def test_a_clone_does_not_take_over_when_the_original_fails() -> None:
     original, seen = [claim(OTHER, DATA, disk=ME)], observed(DATA, containers=[db(DATA)])
     later = plan(original, seen, plan(original, seen, {}, 0).deadlines, CLONE_AFTER)

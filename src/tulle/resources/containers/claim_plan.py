@@ -129,8 +129,11 @@ class _Planner:
                 self._put(structs.replace(lost, generation=PROVISIONAL))
 
     def _is_here(self, claim: Claim) -> bool:
+        """Machines from one image may share a directory with settings, so named volumes decide if there are
+        any."""
+        volumes = [each for each in volumes_of(claim) if each.storage is Storage.NAMED] or volumes_of(claim)
         here = {directory.location.fingerprint for directory in self._seen.directories.values()} - {""}
-        return any(location.fingerprint in here for location in claim.locations)
+        return any(location.fingerprint in here for volume in volumes for location in volume.locations)
 
     def _is_twin(self, claim: Claim) -> bool:
         """Whether another host's claim is about this host's data."""
