@@ -4,7 +4,9 @@ from pathlib import Path
 
 import pytest
 
+from systems.compose_files.comparison import SHAPES
 from systems.compose_files.document import Section, load
+from systems.compose_files.refusals import refusals
 from systems.compose_files.shape import OUTSIDE, halves, reduce, signature
 
 
@@ -14,7 +16,7 @@ def shape_of(directory: Path, text: str) -> Section:
     return reduce(load(file))
 
 
-def test_only_the_networking_stays_and_points_to_the_lab(tmp_path: Path) -> None:
+def test_only_the_networking_and_the_mounts_stay_and_point_to_the_lab(tmp_path: Path) -> None:
     (tmp_path / ".env").write_text("WEB_PORT=8080 # public\n")
     text = """
     services:
@@ -30,6 +32,15 @@ def test_only_the_networking_stays_and_points_to_the_lab(tmp_path: Path) -> None
           - ${WEB_PORT:-80}:${UNSET:-${UNSET_TOO:-3000}}
     """
     assert shape_of(tmp_path, text)["services"]["web"] == {
+        "volumes": [
+            {
+                "type": "bind",
+                "source": "../outside/_srv",
+                "target": "/srv",
+                "read_only": False,
+                "bind": {"create_host_path": True},
+            }
+        ],
         "networks": {"default": {}},
         "dns": [OUTSIDE],
         "extra_hosts": [f"nas:{OUTSIDE}"],
@@ -54,3 +65,20 @@ def test_a_split_keeps_a_namespace_together_and_starts_dependencies_first(tmp_pa
         tmp_path, "services: {vpn: {depends_on: [db]}, app: {network_mode: 'service:vpn'}, db: {}}"
     )
     assert halves(shape["services"]) == (["db"], ["vpn", "app"])
+
+
+def test_mounts_stay_in_the_lab_and_on_one_host() -> None:
+    document = load(SHAPES / "mounts.yaml")
+    services = reduce(document)["services"]
+    sources = {mount["source"] for service in services.values() for mount in service["volumes"]}
+    assert sources == {
+        "",
+        "data",
+        "./init",
+        "./logs",
+        "./uploads",
+        "./uploads/images",
+        "../outside/_srv_backups",
+    }
+    assert halves(services) == (["db", "backup"], ["web", "worker"])
+    assert all(refusals(document).values())

@@ -15,6 +15,7 @@ from lab import Lab, machine
 from lab.namespace import CommandFailed
 from systems.compose_files.comparison import Comparison, NotComparable
 from systems.compose_files.document import Section, load
+from systems.compose_files.refusals import refusals
 from systems.compose_files.shape import reduce, signature
 
 _MAX_SHOWN = 8
@@ -63,6 +64,16 @@ def report(file: str, result: Result) -> None:
         print(f"{file}, {placement}: {verdict}", *differences[:_MAX_SHOWN], sep="\n    ", flush=True)
 
 
+def list_refusals(directory: Path, limit: int | None) -> int:
+    verdicts = []
+    for file, _ in islice(distinct_shapes(directory), limit):
+        for service, reason in refusals(load(directory / file)).items():
+            print(f"{file}: {service}: {reason or 'starts'}")
+            verdicts.append(bool(reason))
+    print(f"a second host refuses {sum(verdicts)} of {len(verdicts)} services")
+    return int(not verdicts)
+
+
 def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m systems.compose_files", description=__doc__)
     parser.add_argument("directory", type=Path)
@@ -70,7 +81,10 @@ def main() -> int:
     parser.add_argument(
         "--results", type=Path, help="a JSON file for all differences; a later run resumes it"
     )
+    parser.add_argument("--refusals", action="store_true", help="only list what a second host would refuse")
     options = parser.parse_args()
+    if options.refusals:
+        return list_refusals(options.directory, options.limit)
     if reason := machine.missing():
         parser.error(reason)
     shapes = list(islice(distinct_shapes(options.directory), options.limit))

@@ -67,6 +67,11 @@ class Comparison:
             project = Project(self._compose, name, shape, "tulle", placement)
             differences[title] = self._compare(bridge, project)
             _remove(project, self._cluster)
+            wait_until(
+                lambda: not any(each.host.json("project", "ls")["claims"] for each in self._cluster),
+                60,
+                "the claims have ended",
+            )
         _remove(bridge, [self._plain])
         return differences
 

@@ -25,7 +25,7 @@ def load(path: Path) -> Section:
     variables = _variables(path.parent)
     document = _read(path, variables)
     active = {"", *variables.get("COMPOSE_PROFILES", "").split(",")}
-    services, networks = {}, document.get("networks") or {}
+    services, networks, volumes = {}, document.get("networks") or {}, document.get("volumes") or {}
     for name in document.get("services") or ():
         service = _extended(path, document, name, variables)
         if active & set(service.get("profiles") or [""]):
@@ -34,7 +34,8 @@ def load(path: Path) -> Section:
         for file in as_list(entry["path"] if isinstance(entry, dict) else entry):
             included = load(path.parent / file)
             services, networks = included["services"] | services, included["networks"] | networks
-    return {"services": services, "networks": networks}
+            volumes = included["volumes"] | volumes
+    return {"services": services, "networks": networks, "volumes": volumes}
 
 
 def as_mapping(value: Section | list[str] | None) -> Section:

@@ -1,6 +1,7 @@
 """A shape that runs with one network driver, on one or more engines."""
 
 import json
+import shutil
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
@@ -56,7 +57,8 @@ class Project:
 
     def down(self) -> None:
         for engine in self.placement:
-            self._run(engine, "down", check=False)  # it fails too if Compose refuses the file
+            self._run(engine, "down", "--volumes", check=False)  # it fails too if Compose refuses the file
+            shutil.rmtree(engine.host.directory / "projects" / self._name)
 
     def containers(self) -> list[ServiceContainer]:
         running = [
@@ -74,7 +76,18 @@ class Project:
         return []
 
     def _run(self, engine: Engine, *words: str, check: bool = True) -> None:
-        command = self._compose, "--project-name", self._name, "--file", "-", *words
+        (directory := engine.host.directory / "projects" / self._name / "project").mkdir(
+            parents=True, exist_ok=True
+        )
+        command = (
+            self._compose,
+            "--project-name",
+            self._name,
+            f"--project-directory={directory}",
+            "--file",
+            "-",
+            *words,
+        )
         environment = engine.host.environment() | {"LAB_HOST": str(engine.host.address)}
         file = json.dumps(runnable(self.shape, self._driver))
         engine.host.run(*command, text=file, env=environment, check=check, timeout=300)

@@ -1,10 +1,11 @@
-"""Reduces a Compose file to its networking."""
+"""Reduces a Compose file to its networking and its mounts."""
 
 import graphlib
 import re
 from collections import Counter
 
 from systems.compose_files.document import Section, as_list, as_mapping
+from systems.compose_files.mounts import harmless, mounts_of, share_data
 
 OUTSIDE = "10.99.0.53"
 """The lab's router and DNS server, which replaces all external addresses."""
@@ -29,6 +30,9 @@ def reduce(document: Section) -> Section:
     fixed = {address for service in originals.values() for address in fixed_addresses(service)}
     services = _thin({name: _service(service, originals, fixed) for name, service in originals.items()})
     used = sorted({name for service in services.values() for name in service.get("networks", ())})
+    for name, service in services.items():
+        if mounts := harmless(mounts_of(originals[name], document)):
+            service["volumes"] = mounts
     if not used:
         raise ValueError("it uses no network")
     return {
@@ -56,12 +60,27 @@ def namespace_owner(services: Section, name: str) -> str:
 
 
 def halves(services: Section) -> tuple[list[str], list[str]]:
-    """The services of two hosts. Dependencies are on the first, which starts first."""
+    """The services of two hosts. Dependencies are on the first, which starts first, and so is what shares
+    data with a service there."""
     needs = {name: [*service["depends_on"], *_linked(service)] for name, service in services.items()}
     order = graphlib.TopologicalSorter(needs).static_order()
     owners = [name for name in order if namespace_owner(services, name) == name]
-    first = [name for name in services if namespace_owner(services, name) in owners[: len(owners) // 2]]
-    return first, [name for name in services if name not in first]
+    first: list[str] = []
+    for owner in owners[: len(owners) // 2]:
+        if len(grown := _with_companions(services, needs, [*first, owner])) < len(services):
+            first = grown
+    return [name for name in services if name in first], [name for name in services if name not in first]
+
+
+def _with_companions(services: Section, needs: dict[str, list[str]], members: list[str]) -> list[str]:
+    """These services, and all that must be on their host."""
+    found = list(dict.fromkeys(members))
+    for member in found:  # the list grows during the loop
+        for name in (name for name in services if name not in found):
+            is_sidecar = namespace_owner(services, name) == namespace_owner(services, member)
+            if is_sidecar or name in needs[member] or share_data(services[name], services[member]):
+                found.append(name)
+    return found
 
 
 def _service(service: Section, services: Section, fixed: set[str]) -> Section:

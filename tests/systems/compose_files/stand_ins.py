@@ -47,11 +47,15 @@ def runnable(shape: Section, driver: str) -> Section:
         script = _SERVE.format(name=name, listeners=" ".join(listeners), peers=" ".join(peers))
         if resolvers & fixed_addresses(service) or "127.0.0.1" in service.get("dns", ()):
             script = f"{' '.join(DNSMASQ)} --no-hosts --server={OUTSIDE} &{script}"
-            service["volumes"] = HOST_LIBRARIES
+            service["volumes"] = [*service.get("volumes", ()), *HOST_LIBRARIES]
         if name in _awaited(shape, "service_healthy"):
             service["healthcheck"] = _HEALTHY
         command = ["true"] if name in jobs(shape) else ["sh", "-c", script]
         service.update(image=IMAGE, pull_policy="never", stop_signal="SIGKILL", command=command)
+    mounts = (mount for service in shape["services"].values() for mount in service.get("volumes", ()))
+    file["volumes"] = {
+        mount["source"]: {} for mount in mounts if mount["type"] == "volume" and mount["source"]
+    }
     for network in file["networks"].values():
         if not network.get("external"):
             network["driver"] = driver
