@@ -15,6 +15,7 @@ from stress.operations.hurried.workloads import (
     PROJECTS,
     PUBLISHED_PORT,
     ROWS,
+    SHARED_DATA,
     WIKI_PORT,
     lan_address,
 )
@@ -30,6 +31,10 @@ def checks(model: HurriedModel) -> Checks:
             yield f"database of {web}", partial(_check_client, model, web)
         for db in (one for one in model.containers if (one.project, one.service) == (project, "db")):
             yield f"database {db}", partial(_check_database, model, db)
+        for backup in model.running(project, "backup"):
+            yield f"reader {backup}", partial(_check_reader, model, backup)
+        for name, services in SHARED_DATA.items():
+            yield f"split of {name} of {project}", partial(_check_one_host, model, project, services)
     for host in model.cluster.present:
         yield f"port on {host}", partial(_check_port, model, host)
     for container in model.containers:
@@ -96,6 +101,28 @@ async def _check_database(model: HurriedModel, db: Container) -> str:
     if lost:
         raise Finding("split", f"{db} lacks {len(lost)} of {len(acknowledged)} acknowledged rows")
     return ""
+
+
+async def _serves(model: HurriedModel, container: Container) -> bool:
+    address = _address_of(model, container.host)
+    reply = await probes.responder(model.cluster.visitor, address, container.docker_port, expected=False)
+    return reply == container.id
+
+
+async def _check_reader(model: HurriedModel, backup: Container) -> str:
+    database = model.databases[backup.project]
+    knows_owner = database.owner and backup.host in database.informed and not database.is_unclaimed
+    if not knows_owner or backup.host in (database.owner, *model.cluster.without_daemon):
+        return ""
+    return f"reads a copy, but the data is on {database.owner}" if await _serves(model, backup) else ""
+
+
+async def _check_one_host(model: HurriedModel, project: str, services: tuple[str, ...]) -> str:
+    running = [container for service in services for container in model.running(project, service)]
+    if model.cluster.has_fault or len({container.host for container in running}) < 2:
+        return ""
+    hosts = {container.host for container in running if await _serves(model, container)}
+    return f"it is in use on {sorted(hosts)}" if len(hosts) > 1 else ""
 
 
 async def _check_port(model: HurriedModel, host: str) -> str:

@@ -11,8 +11,8 @@ from lab.power import RebootableHost
 from lab.released import released_source
 from stress.operations.cluster import Cluster
 from stress.operations.history import ONLY_RELEASE
-from stress.operations.hurried.workloads import bridge_file, bystander_file, project_file
-from stress.operations.workloads import HOSTS
+from stress.operations.hurried.workloads import OLD_ROW, ROWS, bridge_file, bystander_file, project_file
+from stress.operations.workloads import HOSTS, IMAGE
 
 LATECOMER = HOSTS[-1]
 
@@ -88,7 +88,7 @@ class HurriedCluster(Cluster):
             return host not in self.members and not self.has_fault and not self.removed
         if verb == "remove":
             return len(self.present) == len(HOSTS) and not self.has_fault
-        if verb == "on-bridge":  # tulle does not watch Podman's bridges
+        if verb in ("on-bridge", "restore"):  # tulle does not watch Podman's bridges
             return host in self.present and not self.has_fault and not self.has_podman(host)
         if verb == "claim":
             return host in set(self.present) - self.without_daemon and ONLY_RELEASE not in self.variants
@@ -98,7 +98,12 @@ class HurriedCluster(Cluster):
         host, *words = command.split()
         match words:
             case ["compose", project, version, *arguments]:
-                self.compose(host, project, project_file(version), *arguments)
+                orphans = ["--remove-orphans"] if arguments[0] in ("up", "down") else []
+                self._compose_project(host, project, version, arguments[0], *orphans, *arguments[1:])
+            case ["restore", project]:
+                self._compose_project(host, project, "v1", "create", "db")
+                write = "sh", "-c", f"echo {OLD_ROW} >{ROWS}"
+                self.engines[host].docker("run", "--rm", f"--volume={project}_data:/data", IMAGE, *write)
             case ["bystander", project]:
                 self.compose(host, project, bystander_file(project, host), "up", "-d")
             case ["on-bridge", project]:
@@ -115,6 +120,16 @@ class HurriedCluster(Cluster):
                 self._reboot(host, "power")
             case _:
                 super().execute(command)
+
+    def _compose_project(self, host: str, project: str, version: str, *arguments: str) -> None:
+        """Users have copied the project's directory, with its settings, to each host."""
+        directory = (
+            self.engines[host].host.directory / f"{project}-files"
+        )  # "staging" would be a generic name
+        for name in ("config", "logs"):
+            (directory / name).mkdir(parents=True, exist_ok=True)
+        (directory / "config/settings").touch()
+        self.compose(host, project, project_file(version), f"--project-directory={directory}", *arguments)
 
     def _join(self, host: str) -> None:
         invitation = self.engines[HOSTS[0]].host.tulle("host", "invite")

@@ -46,7 +46,7 @@ class HurriedGenerator(Generator):
         if "same-file" in self._habits:  # as Ansible does
             yield 3, CONCURRENTLY.join(f"{self._file(each, project)} up -d" for each in hosts)
         if "bridge" in self._habits and self._model.is_new(project):
-            yield 20, f"{host} on-bridge {project}"
+            yield 20, f"{host} {self._pick(['on-bridge', 'restore'])} {project}"
         if owner in hosts:
             yield 2, self._up(owner, project)
         if any((one.host, one.project) == (host, project) for one in self._model.containers):

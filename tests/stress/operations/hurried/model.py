@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 
 from stress.operations.containers import Container
 from stress.operations.hurried.cluster import HurriedCluster
-from stress.operations.hurried.workloads import OLD_ROW, PROJECTS
+from stress.operations.hurried.workloads import OLD_ROW, PROJECTS, SHARED_DATA
 from stress.operations.model import Model
 
 PORT_KEPT = 60.0
@@ -30,6 +30,12 @@ class Database:
     """The hosts that have run it, and still have the volume."""
     rows: set[str] = field(default_factory=set)
     """What the owner has acknowledged."""
+    outdated: set[str] = field(default_factory=set)
+    """The hosts whose copy has run and lost, as they know. Its directory outlasts ``down -v``."""
+    may_be_outdated: set[str] = field(default_factory=set)
+    """The hosts that have had a copy beside another host's."""
+    may_be_lost: bool = False
+    """A host was removed with its copy."""
 
     def give_to(self, owner: str, informed: set[str], is_moved: bool = False) -> None:
         self.owner, self.informed, self.is_moved, self.rows = owner, informed, is_moved, set()
@@ -63,6 +69,7 @@ class HurriedModel(Model):
         for project, database in self.databases.items():
             for host in {container.host for container in self.running(project, "db")}:
                 database.holders.add(host)
+                database.may_be_outdated |= database.holders if len(database.holders) > 1 else set()
                 database.is_unclaimed &= host != database.owner
                 is_unaware = host not in database.informed | self._returned
                 if database.owner and is_unaware and not database.is_moved:
@@ -91,6 +98,11 @@ class HurriedModel(Model):
                 for host in cluster.present
                 if any(cluster.are_connected(host, other) for other in database.informed)
             }
+            if database.owner and not database.is_unclaimed:
+                database.outdated |= (database.holders & database.informed) - {
+                    database.owner,
+                    cluster.removed,
+                }
         self._returned = {
             host
             for host in self._returned
@@ -110,20 +122,24 @@ class HurriedModel(Model):
                 self.databases[project].holders.discard(host)
                 if self.databases[project].owner in (host, ""):
                     self.databases[project].give_to("", {host})
-            case ["on-bridge", project]:
+            case ["on-bridge" | "restore", project]:
                 database = self.databases[project]
                 database.give_to(host, {host})
                 database.holders, database.rows, database.is_unclaimed = {host}, {OLD_ROW}, True
             case ["claim", project]:
                 self.databases[project].give_to(host, {host}, is_moved=True)
+                self.databases[project].may_be_outdated |= self.databases[project].holders
                 self.databases[project].holders.add(host)
+                self.databases[project].outdated.discard(host)
             case ["join"]:
                 for database in self.databases.values():
                     database.informed.add(host)
             case ["remove"]:
                 self._returned.add(host)
-                for database in self.databases.values():
-                    if database.owner == host:
+                for project, database in self.databases.items():
+                    database.may_be_lost |= host in database.holders
+                    is_elsewhere = any(web.host != host for web in self.running(project, "web"))
+                    if database.owner == host and (database.is_unclaimed or not is_elsewhere):
                         database.give_to("", set(self.cluster.present))
                 if all(web.host == host for web in self.running(self.port_owner, "web")):
                     self.port_owner = ""
@@ -133,7 +149,8 @@ class HurriedModel(Model):
         database = self.databases[project]
         has_containers = any((one.project, one.service) == (project, "db") for one in self.containers)
         is_known = database.informed >= set(self.cluster.present)
-        return is_known and not (database.owner or database.holders or has_containers)
+        has_past = database.may_be_lost or database.may_be_outdated
+        return is_known and not (database.owner or database.holders or has_containers or has_past)
 
     def has_returned(self, host: str) -> bool:
         """Whether a host was removed, and has not been in contact with all others since."""
@@ -143,11 +160,24 @@ class HurriedModel(Model):
         database = self.databases[project]
         if database.owner:
             return host != database.owner
-        return bool(database.holders - {host, self.cluster.removed}) or host not in database.informed
+        is_in_doubt = (
+            database.may_be_lost or host in database.may_be_outdated or host not in database.informed
+        )
+        return is_in_doubt or bool(database.holders - {host, self.cluster.removed})
+
+    def may_refuse_service(self, project: str, service: str, host: str) -> bool:
+        """The owners of the data beside the database are not followed, only whether it has had two hosts."""
+        if service in ("db", "backup"):
+            return self.may_refuse_database(project, host)
+        services = next((names for names in SHARED_DATA.values() if service in names), ())
+        known = (one for one in self.by_id.values() if one.project == project and one.service in services)
+        return any(one.host != host for one in known)
 
     def judge_write(self, project: str, server: Container, row: str) -> str:
         """What is wrong with an acknowledged write; empty if nothing is."""
         database, cluster = self.databases[project], self.cluster
+        if server.host in database.outdated:
+            return f"{server} has acknowledged a write, although its copy is outdated"
         rivals = database.holders - {cluster.removed}
         if not database.owner and all(
             cluster.are_connected(server.host, host) for host in {server.host, *rivals}

@@ -2,9 +2,10 @@
 
 import asyncio
 import re
+import shlex
 from collections.abc import Callable, Iterable
 
-from stress.operations.history import CONCURRENTLY
+from stress.operations.history import CONCURRENTLY, Finding
 from stress.operations.hurried import checks
 from stress.operations.hurried.cluster import HurriedCluster
 from stress.operations.hurried.model import HurriedModel
@@ -14,9 +15,15 @@ from stress.operations.player import Player
 
 GRACE = 5.0
 """Seconds after hosts have reconnected for which a copy that could not know of the claim may serve."""
-_SPREADS = re.compile(r" (heal|returns|join|remove|claim|on-bridge|daemon start|reboot|engine|down -v)\b| & ")
+_SPREADS = re.compile(
+    r" (heal|returns|join|remove|claim|on-bridge|restore|daemon start|reboot|engine|down -v)\b| & "
+)
 """After these steps, hosts may have news for each other."""
-_REFUSED_DATABASE, _REFUSED_PORT = "has its data on", re.compile(r"port 8001\S* .*project")
+_REFUSED_DATA = re.compile(
+    r"the service (\S+) of \S+ has (?:its data on|only an outdated copy)[^`]*`([^`]+)`"
+)
+"""The service, and the first command."""
+_REFUSED_PORT = re.compile(r"port 8001\S* .*project")
 
 
 class HurriedPlayer(Player):
@@ -40,18 +47,34 @@ class HurriedPlayer(Player):
             database = self.model.databases[words[0]]
             if not database.owner or database.is_unclaimed or host not in database.informed:
                 return ""
-        if verb == "on-bridge" and not self.model.is_new(words[0]):
+        if verb in ("on-bridge", "restore") and not self.model.is_new(words[0]):
             return ""
         if not (error := super()._error_of(command)):
             self.model.note_success(command)
+        elif verb == "compose" and (refusal := _REFUSED_DATA.search(error)):
+            self._follow(command, shlex.split(refusal[2]))
         return error
+
+    def _follow(self, command: str, advice: list[str]) -> None:
+        """Run the first command of a refusal. Only a start on another host may make it fail."""
+        host, _, project, version, *_ = command.split()
+        if advice[0] == "tulle":
+            self.cluster.engines[host].host.try_tulle(*advice[1:])
+            return
+        error = super()._error_of(
+            f"{host} compose {project} {version} {' '.join(advice[advice.index('up') :])}"
+        )
+        if error and not (_SPREADS.search(self._step) or self.cluster.has_fault):
+            raise Finding("advice", f"after {command}, `{shlex.join(advice)}` fails: {error}")
 
     def _is_expected(self, command: str, error: str) -> bool:
         host, verb, *words = command.split()
-        if verb == "compose" and _REFUSED_DATABASE in error:
+        if verb == "compose" and (refusal := _REFUSED_DATA.search(error)):
             is_concurrent = CONCURRENTLY in self._step
-            has_no_owner = not self.model.databases[words[0]].owner
-            return self.model.may_refuse_database(words[0], host) or (is_concurrent and has_no_owner)
+            has_no_owner = not self.model.databases[words[0]].owner or refusal[1] not in ("db", "backup")
+            return self.model.may_refuse_service(words[0], refusal[1], host) or (
+                is_concurrent and has_no_owner
+            )
         if verb == "compose" and _REFUSED_PORT.search(error):
             return self.model.port_owner != words[0] or self.model.has_returned(host)
         return super()._is_expected(command, error)
@@ -66,7 +89,7 @@ class HurriedPlayer(Player):
         )
         if _SPREADS.search(self._step):
             self.cluster.wait_connected()
-            await asyncio.sleep(GRACE if has_rivals or " down -v" in self._step else 1)
+            await asyncio.sleep(GRACE if has_rivals or re.search(" down -v| restore ", self._step) else 1)
         model.note_contacts()
         await super()._converge(list_checks, seconds)
 

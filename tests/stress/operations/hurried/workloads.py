@@ -11,23 +11,32 @@ OLD_ROW = "from-the-bridge"
 BYSTANDERS = "wiki", "hub"
 """Projects without tulle networks: on a bridge with ``ports``, and also on a macvlan network."""
 WIKI_PORT = 8101
+SHARED_DATA = {"uploads": ("uploader", "worker", "jobs"), "cache": ("cache",)}
+"""The data beside the database's, each with the services that write to it."""
 
 
 def project_file(version: str) -> str:
-    """The database appends each line that it gets to a file in its volume, and replies with its ID."""
+    """The database appends each line that it gets to a file in its volume, and replies with its ID.
+    The version v2 renames the worker."""
     store = f"read row && echo $$row >>{ROWS} && hostname"
     common = {"image": IMAGE, "restart": "always", "environment": {"VERSION": version}}
     db = {
         "command": ["nc", "-ll", "-p", "80", "-e", "sh", "-c", store],
         "stop_signal": "SIGKILL",
-        "volumes": ["data:/data"],
+        "volumes": ["data:/data", "./config:/config"],
         "ports": ["80"],
     }
-    web = {"labels": {"tulle.publish": f"{PUBLISHED_PORT}:80"}}
+    web = {"labels": {"tulle.publish": f"{PUBLISHED_PORT}:80"}, "volumes": ["./logs:/app/logs"]}
+    mounts = {"backup": "data:/data:ro", "uploader": "uploads:/uploads", "cache": "/data"}
+    mounts["worker" if version == "v1" else "jobs"] = "uploads:/files"
+    others = {
+        name: common | {"volumes": [mount], "ports": ["80"], "stop_signal": "SIGKILL"}
+        for name, mount in mounts.items()
+    }
     return json.dumps(
         {
-            "services": {"db": common | db, "web": common | web},
-            "volumes": {"data": {}},
+            "services": {"db": common | db, "web": common | web, **others},
+            "volumes": {"data": {}, "uploads": {}},
             "networks": {"default": {"driver": "tulle"}},
         }
     )
