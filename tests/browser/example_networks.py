@@ -8,7 +8,7 @@ from ipaddress import IPv4Address
 from report.reports import with_problems
 
 from tulle.core.networks.schema import NetworkReport
-from tulle.features.map.host_view import HostView, host_view, with_traffic
+from tulle.features.cluster_view.host_view import HostView, host_view, with_traffic
 from tulle.features.traffic.schema import HostTraffic, PeerTraffic
 from tulle.mesh.views import DialFailure
 from tulle.report.schema import (

@@ -12,8 +12,8 @@ from tulle.cli.commands import trace
 from tulle.control_characters import escape_line, escape_lines, is_printable, shell_word
 from tulle.daemon.journald import JournalFormatter, formatter_for
 from tulle.errors import UserError
-from tulle.features.map.cluster_status import with_cluster
-from tulle.features.map.host_view import HostView
+from tulle.features.cluster_view.cluster_status import with_cluster
+from tulle.features.cluster_view.host_view import HostView
 from tulle.mesh.peer_summary import is_valid_nickname
 from tulle.networks.network import check_name
 from tulle.problems import Code, Problem

@@ -9,7 +9,7 @@ from report.reports import troubled, with_problems
 
 from api.conftest import Ask
 from api.fake_daemon import FakeDaemon
-from tulle.features.map.host_view import ContainerView, HostView, PathView, recorded_view
+from tulle.features.cluster_view.host_view import ContainerView, HostView, PathView, recorded_view
 from tulle.features.traffic.schema import HostTraffic, TrafficReport
 from tulle.problems import Code, Problem
 from tulle.resources.containers.record import ContainerRecord, EndpointRecord

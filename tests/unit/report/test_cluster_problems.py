@@ -5,9 +5,9 @@ import msgspec
 from report.reports import recorded
 from testlib.problem_codes import provoked
 from tulle.daemon.status import cluster_metrics
-from tulle.features.map import host_views
-from tulle.features.map.cluster_status import with_cluster
-from tulle.features.map.host_view import HostView
+from tulle.features.cluster_view import host_views
+from tulle.features.cluster_view.cluster_status import with_cluster
+from tulle.features.cluster_view.host_view import HostView
 from tulle.node import rpc_channel
 from tulle.problems import Code, Problem
 from tulle.report.problem_list import problem_report

@@ -8,7 +8,7 @@ from msgspec import structs
 from report.reports import recorded
 
 from testlib.stand_ins import UNUSED, async_returning
-from tulle.features.map.host_view import host_view
+from tulle.features.cluster_view.host_view import host_view
 from tulle.features.trace.hops import Hops
 from tulle.report.schema import (
     ConnectionAttrs,

@@ -4,7 +4,7 @@ Gossip brings the rest. A host returns it to any member, so this is the format o
 with default values.
 """
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 
 import msgspec
 
@@ -64,6 +64,10 @@ class HostView(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     containers: list[ContainerView] = []
     problem_reports: list[ProblemReport] = []
     clock: float | None = None
+
+
+Views = Mapping[str, HostView | str]
+"""By peer ID: what each host has reported about itself, or why it has not responded."""
 
 
 def host_view(report: Report) -> HostView:

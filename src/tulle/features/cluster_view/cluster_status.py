@@ -4,8 +4,7 @@ from collections.abc import Mapping
 
 from msgspec import structs
 
-from tulle.features.map.host_view import HostView
-from tulle.features.map.network_map import Views
+from tulle.features.cluster_view.host_view import HostView, Views
 from tulle.names.short_names import some_of
 from tulle.problems import Code, Problem
 from tulle.report.cluster_problems import merge_problems

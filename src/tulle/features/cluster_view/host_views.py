@@ -12,8 +12,14 @@ import msgspec
 from tulle.core.node.rpc import TIMEOUT, Rpc, Subject
 from tulle.core.node.runner import NodeRunner
 from tulle.errors import UserError
-from tulle.features.map.host_view import ContainerView, HostView, host_view, recorded_view, with_traffic
-from tulle.features.map.network_map import Views
+from tulle.features.cluster_view.host_view import (
+    ContainerView,
+    HostView,
+    Views,
+    host_view,
+    recorded_view,
+    with_traffic,
+)
 from tulle.features.traffic.meter import TrafficMeter
 from tulle.mesh.peername import PeerName, format_name, parse_name
 from tulle.mesh.token_bucket import TokenBucket
