@@ -11,3 +11,8 @@ def command(start: str) -> str:
     """The page's only command that begins with this text, without its prompt."""
     (found,) = re.findall(rf"^root@h\d# ({re.escape(start)}.*)", _TEXT, re.MULTILINE)
     return str(found)
+
+
+def plain_up(service: str) -> str:
+    """The plain Compose command that has the effect of the page's command for this service."""
+    return command(f"tulle project up {service}").replace("tulle project up", "docker compose up -d")

@@ -1,9 +1,6 @@
 """The manual's Compose files are valid, its lists are complete, and the paths that it mentions exist."""
 
-import os
 import re
-import shutil
-import subprocess
 from pathlib import Path
 from typing import Any
 
@@ -25,7 +22,7 @@ from tulle.sim.promises import Promise
 
 ROOT = Path(__file__).parents[2]
 PAGES = [ROOT / "README.md", *sorted((ROOT / "docs").rglob("*.md"))]
-LABELS = {port_forms.LABEL, policy.LABEL, labels.REPLICATED, labels.SINGLE_ADDRESS}
+LABELS = {port_forms.LABEL, policy.LABEL, labels.HOSTS, labels.REPLICATED, labels.SINGLE_ADDRESS}
 
 
 def blocks(page: Path, language: str) -> list[str]:
@@ -107,31 +104,6 @@ def test_a_repeated_command_destroys_no_secret() -> None:
     writes = [line for page in PAGES for line in re.findall(r"\(umask 077;.*>.*", page.read_text())]
     assert writes
     assert not [line for line in writes if "set -C;" not in line]
-
-
-@pytest.mark.parametrize(
-    "existing", ["", "compose.override.yaml", "compose.override.yml", "docker-compose.override.yml"]
-)
-@pytest.mark.parametrize("shell", ["bash", "zsh", "fish"])
-def test_the_second_server_starts_only_without_its_db(shell: str, existing: str, tmp_path: Path) -> None:
-    """A shell goes on with a pasted block after one of its lines has failed."""
-    if (program := shutil.which(shell)) is None:
-        pytest.skip(f"no {shell} here")
-    (project := tmp_path / "shop").mkdir()
-    (ignored_by_compose := project / "compose.override.yaml.example").touch()
-    if existing:
-        (project / existing).write_text("the user's")
-    lines = [command.line for command in stack_guide.COMMANDS["Start both servers"] if command.host == "h2"]
-    (tmp_path / "docker").symlink_to("/bin/echo")
-    variables = {"HOME": str(tmp_path), "PATH": f"{tmp_path}:{os.defpath}"}
-    command = [program, "-c", "\n".join(lines)]
-    output = subprocess.run(command, env=variables, capture_output=True, text=True, check=False).stdout
-    files = {file.name: file.read_text() for file in project.iterdir() if file != ignored_by_compose}
-    if existing:
-        assert (output, files) == (f"{existing}\n", {existing: "the user's"})
-    else:
-        assert output == "compose up -d\n"
-        assert files == {"compose.override.yaml": "services: {db: {scale: 0}}\n"}
 
 
 def test_all_labels_and_network_options_are_listed() -> None:

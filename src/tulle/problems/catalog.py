@@ -504,6 +504,18 @@ class Code(Enum):
         "This host refuses a service because of its data, and no other host has a container of it.",
         "Start the service on the host with its data.",
     )
+    SERVICE_DOWN = (
+        Severity.ERROR,
+        "A Compose service runs nowhere while its project does: its host is unreachable, its container has"
+        " failed, or it has data and no container.",
+        "`tulle project ls` shows its state. `tulle project up` in the project's directory starts it.",
+    )
+    SERVICE_DUPLICATED = (
+        Severity.WARNING,
+        "`tulle project up` has started a service on two hosts that did not know of each other, as in a"
+        " partition.",
+        "Remove its container on one host, or list both in the label `tulle.hosts`.",
+    )
     OUTDATED_COPY = (
         Severity.INFO,
         "Another host's copy of a service's data has replaced this host's, so no container starts with it.",

@@ -414,7 +414,7 @@ class HostReport(_Shape, frozen=True, kw_only=True):
 
     ``role`` is "permanent", "ephemeral", "keyless" or "expelled". ``state`` says whether frames reach the
     host: "connecting", "up", "suspect", "no daemon", "hung", "failed" or "left". ``connected``: gossip
-    reaches it.
+    reaches it. ``services``: if it is not connected, the Compose services that ran there, as "db of shop".
     """
 
     name: str
@@ -426,6 +426,7 @@ class HostReport(_Shape, frozen=True, kw_only=True):
     version: str = ""
     address: str = ""
     key: str = ""
+    services: list[str] = []
 
 
 MAX_COUNTED = 100

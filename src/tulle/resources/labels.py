@@ -21,7 +21,9 @@ REPLICATED = "tulle.replicated"
 """Says that a service with ``container_name`` or a writable volume is meant to run on several hosts."""
 SINGLE_ADDRESS = "tulle.single-address"
 """Says that the container gets one random address per DNS answer, because it would sort several."""
-KNOWN = (ALLOW, PUBLISH, REPLICATED, SINGLE_ADDRESS, CONSTRAINTS)
+HOSTS = "tulle.hosts"
+"""Lists the hosts on which a Compose service runs (``containers/host_label.py``)."""
+KNOWN = (ALLOW, HOSTS, PUBLISH, REPLICATED, SINGLE_ADDRESS, CONSTRAINTS)
 
 _COMPOSE, _SWARM = "com.docker.compose.", "com.docker.swarm."
 PROJECT, SERVICE = f"{_COMPOSE}project", f"{_COMPOSE}service"

@@ -33,6 +33,7 @@ STAND_INS = {
     "scp": "true",
     "mkdir": "true",
     "cd": "true",
+    "tulle project up": "docker compose up -d",  # tests/systems/compose has the current Compose that it needs
 }
 """What begins with these needs a whole system, SSH or a home."""
 IMAGES = {"nginx": 80, "alpine": 80, "postgres:17": 5432, "adminer": 8080}

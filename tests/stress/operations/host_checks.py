@@ -124,6 +124,10 @@ def _possible_problems(model: Model, host: str) -> set[str]:
         possible.add("addresses-unstable")
     if model.changing_networks():  # Docker cannot change the network of running containers
         possible |= {"network-split", "port-conflict"}
+    running = {(each.project, each.service) for each in model.containers if each.pid and each.project}
+    down = {(each.project, each.service) for each in model.by_id.values()} - running
+    if {project for project, _ in down} & {project for project, _ in running}:
+        possible.add("service-down")  # an operator has crashed or removed its last container
     if model.has_one_subnet_twice():
         possible.add("networks-overlap")
     for container, other in itertools.combinations(model.connected, 2):

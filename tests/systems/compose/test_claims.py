@@ -14,6 +14,7 @@ from compose_project import program
 
 from lab import Lab, wait_until
 from lab.engines import IMAGE, Engine, joined_engines
+from lab.host import tulle_program
 from testlib.advice import followed
 from testlib.health import assert_healthy
 from testlib.problem_codes import provoked
@@ -100,7 +101,11 @@ def test_the_first_command_of_a_refusal_starts_all_that_has_no_data(
         api=mounting("./logs:/app/logs", depends_on=["db", "queue"]),
     )
     stack.start(first, second, "db", "queue", "web", "worker")
-    stack.run(second, re.findall("`docker compose (.*?)`", stack.refusal(second))[0])
+    command = re.findall("`tulle (.*?)`", stack.refusal(second))[0]
+    script = f'cd {stack.directory(second)}; PATH={Path(program).parent}:$PATH; exec "$@"'
+    for services in ((), ("api",)):  # api stays on the first host unless it is specified
+        words = *tulle_program(), *command.split(), *services
+        second.host.run("sh", "-c", script, "-", *words, env=second.host.environment(), timeout=180)
     assert stack.running(second) == ["api"]
     for service in ("backup", "queue", "worker"):
         assert REFUSED in stack.refusal(second, f"up -d {service}")

@@ -104,13 +104,17 @@ networks:
 """
 
 
+def claims_of(project: str, engine: Engine) -> int:
+    return sum(row["project"] == project for row in engine.host.json("project", "ls")["claims"])
+
+
 def test_a_second_database_is_refused(program: str, joined: list[Engine], tmp_path: Path) -> None:
     """The remedy of the message starts the rest, and updates and one-off containers keep working."""
     first, second = joined
     text = STORAGE.replace("DIRECTORY", str(tmp_path))
     compose(program, first, "store", text, "up", "--detach")
     second.wait_network("store_default")
-    wait_until(lambda: second.host.tulle("project", "ls").count("store") == 2)
+    wait_until(lambda: claims_of("store", second) == 2)
     for service, mount in (("db", "the volume at /var/lib/data"), ("files", f"the directory {tmp_path}")):
         with pytest.raises(CommandFailed) as refused:
             compose(program, second, "store", text, "up", "--detach", service)
@@ -134,9 +138,7 @@ def test_a_second_database_is_refused(program: str, joined: list[Engine], tmp_pa
     assert_healthy(first.host, second.host)
     for engine in joined:
         compose(program, engine, "store", text, "down", "--volumes")
-    wait_until(
-        lambda: second.host.tulle("project", "ls").count("store") == 1, what="only the directory is left"
-    )
+    wait_until(lambda: claims_of("store", second) == 1, what="only the directory is left")
 
 
 PRIORITY = f"""

@@ -42,7 +42,7 @@ def compose_up(engine: Engine, service: str) -> None:
     for image, port in PORTS.items():
         server = f'CMD ["httpd", "-f", "-p", "{port}", "-h", "/etc"]'
         engine.docker("import", "--change", server, image_archive(), image)
-    arguments = quick_start.command(f"docker compose up -d {service}").removeprefix("docker compose")
+    arguments = quick_start.plain_up(service).removeprefix("docker compose")
     directory = engine.host.directory  # its name differs between the hosts
     (directory / "compose.yaml").write_text(quick_start.COMPOSE_FILE)
     (directory / ".env").write_text("DB_PASSWORD=unused\n")

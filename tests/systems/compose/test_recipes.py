@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 import yaml
 
-from lab import CommandFailed, Host, Lab, run, wait_until
+from lab import Host, Lab, run, wait_until
 from lab.debian import REPOSITORY
 from lab.engine_image import HOST_LIBRARIES, image_archive
 from lab.engines import CLIENT, IMAGE, Engine, joined_engines
@@ -80,29 +80,6 @@ def test_staging_with_another_name_is_isolated(cluster: list[Engine]) -> None:
     production = cluster[0].inspect("store-api-1")["NetworkSettings"]["Networks"]["store_default"]
     assert {fetch(cluster[1], "shop-staging-api-1", "api") for _ in range(10)} == {"staging"}
     assert fetch(cluster[1], "shop-staging-api-1", production["IPAddress"]) == ""
-
-
-def test_a_database_moves_with_its_volume(cluster: list[Engine], tmp_path: Path) -> None:
-    db = SERVER | {"volumes": ["data:/var"]}
-    project = SPANNING | {"name": "shop", "services": {"db": db}, "volumes": {"data": {}}}
-    directories = [write_project(engine, "shop", project) for engine in cluster]
-    type_command(cluster[0], directories[0], "docker compose up -d")
-    cluster[0].inside("shop-db-1", "sh", "-c", "echo orders >/var/rows; chown 999:999 /var/rows /var")
-    steps = block("docker.md", "Move a database").replace("\\\n", "").replace("alpine", IMAGE)
-    for number, command in re.findall(r"^root@h(\d)# (.*)", steps, re.MULTILINE):
-        local, *remote = re.split(r" \| +ssh root@\S+ ", command)
-        pipe = tmp_path / "pipe"  # in place of SSH
-        type_command(cluster[int(number) - 1], directories[int(number) - 1], f"{local} >{pipe}")
-        for receiver in remote:
-            type_command(cluster[1], directories[1], f"{receiver} <{pipe}")
-    moved = cluster[1].inside("shop-db-1", "sh", "-c", "cat /var/rows; stat -c %u /var/rows /var")
-    assert moved.split() == ["orders", "999", "999"]
-    with pytest.raises(CommandFailed, match="has its data on"):
-        type_command(cluster[0], directories[0], "docker compose up -d")
-    (override,) = re.findall(r"`(services: .*?)`", (REPOSITORY / "docs/docker.md").read_text())
-    (directories[0] / "compose.override.yaml").write_text(override)
-    type_command(cluster[0], directories[0], "docker compose up -d")
-    assert cluster[0].api("GET", "/containers/shop-db-1/json")[0] == 404
 
 
 def connects(client: Host, host: Host) -> bool:

@@ -17,7 +17,7 @@ from systems.install.engine_packages import IN_THE_LAB, PACKAGES
 from systems.install.two_hosts import can_log_in
 from testlib.health import assert_healthy
 
-PAGE = (REPOSITORY / "docs" / "deploy.md").read_text().partition("\n## Deployment tools\n")[0]
+PAGE = (REPOSITORY / "docs" / "deploy.md").read_text().split("\n## ")[1]
 COMPOSE_FILE, SET_UP, SCRIPT, DEPLOY, GO_BACK = re.findall(r"^```\w+\n(.*?)^```", PAGE, re.M | re.S)
 DOCKERFILE = """FROM scratch
 ADD busybox.tar /

@@ -148,7 +148,7 @@ class Servers:
 
 def run_sql(statement: str) -> str:
     script = f'psql "$DATABASE_URL" -Atc "{statement}"'
-    return f"cd ~/shop; docker compose run --rm web sh -c {shlex.quote(script)} </dev/null"
+    return f"cd ~/shop; docker compose run --rm --no-deps web sh -c {shlex.quote(script)} </dev/null"
 
 
 @pytest.mark.timeout(3600)
@@ -164,7 +164,7 @@ def test_the_guide(lab: Lab, debian_packages: tuple[Path, Path]) -> None:
 
     servers.write(guide.BEFORE)
     first.sh("docker network create proxy; printf DB_PASSWORD=lab >~/shop/.env")
-    first.sh("for project in proxy shop; do cd ~/$project; docker compose up -d; done")
+    first.sh("for project in proxy shop; do cd ~/$project; docker compose up -d --wait; done")
     first.sh(run_sql(f"create table orders as select '{ROW}' as item"))
     internet.expect_replicas(1)
     certificates = "docker exec proxy-traefik-1 sha256sum /acme/acme.json"
@@ -178,7 +178,7 @@ def test_the_guide(lab: Lab, debian_packages: tuple[Path, Path]) -> None:
     follow("Replace the network", "Start both servers")
     internet.expect_replicas(2)
     assert servers.second.sh(run_sql("select item from orders")).stdout.strip() == ROW
-    servers.second.sh("cd ~/shop; docker compose up -d --wait")
+    servers.second.sh("cd ~/shop; tulle project up --wait")
     assert_healthy(*servers.machines.values())
     refused = first.sh("runuser -u nobody cat /var/lib/tulle/traefik/tulle.yml", check=False)
     assert "Permission denied" in refused.stderr

@@ -47,7 +47,7 @@ class Project:
             machine.write("shop/.env", f"DB_PASSWORD=unused\nPROBE_PAUSE={PROBE_PAUSE}\n".encode())
             for name in ("compose.override.yaml", "services.sh"):
                 machine.write(f"shop/{name}", Path(__file__).with_name(name).read_bytes())
-            machine.sh(f"cd shop; {quick_start.command(f'docker compose up -d {service}')} intruder; sync")
+            machine.sh(f"cd shop; {quick_start.plain_up(service)} intruder; sync")
         self.check()
 
     def purge(self) -> None:

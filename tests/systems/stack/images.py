@@ -11,6 +11,7 @@ from pathlib import Path
 from lab import run
 from lab.conda import conda_prefix
 from lab.engine_image import image_archive
+from systems.compose.compose_executable import TEMPORARY, executable
 
 IMPORT_OPTIONS = "--change", 'ENTRYPOINT ["/entrypoint"]'
 _DATABASE = """
@@ -23,6 +24,12 @@ if [ ! -e $PGDATA/PG_VERSION ]; then
   echo 'host all all all scram-sha-256' >>$PGDATA/pg_hba.conf
 fi
 exec start-stop-daemon -S -c postgres -x {bin}/postgres -- -h '*'
+"""
+_NGINX = """
+echo nginx:x:101:101::/:/bin/false >>/etc/passwd
+echo nginx:x:101: >>/etc/group
+[ $# != 0 ] || set -- nginx -g "daemon off;"
+exec "$@"
 """
 _APPLICATION = """
 [ $# = 0 ] || exec "$@"
@@ -110,3 +117,21 @@ def stand_in(directory: Path) -> Path:
     """For the application and the database in the short test. It serves its host name."""
     texts = {"entrypoint": _script(_APPLICATION.format(grace=0)), "bin/pg_isready": _script("")}
     return _archive(directory / "stand-in.tar", texts)
+
+
+def redis(directory: Path) -> Path:
+    server = conda_prefix("redis-server", "8") / "bin/redis-server"
+    texts = {"entrypoint": _script(f"exec {server} --protected-mode no --locale-collate C")}
+    return _archive(directory / "redis.tar", texts, with_libraries(server))
+
+
+def nginx(directory: Path) -> Path:
+    """Like the official image, it runs as the user nginx, and reads /etc/nginx/conf.d/default.conf."""
+    program = Path(executable("unpack-nginx"))
+    texts = {
+        "entrypoint": _script(_NGINX),
+        "bin/nginx": _script(f'exec {program} -e stderr -c /etc/nginx/nginx.conf "$@"'),
+        "etc/nginx/nginx.conf": "user nginx; pid /tmp/pid; events {}"
+        f" http {{ access_log off; {TEMPORARY} include /etc/nginx/conf.d/default.conf; }}",
+    }
+    return _archive(directory / "nginx.tar", texts, with_libraries(program))

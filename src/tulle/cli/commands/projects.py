@@ -12,6 +12,7 @@ from tulle.cli.session import (
     json_option,
     note,
     pass_session,
+    say,
     say_json,
     say_result,
     say_table,
@@ -22,26 +23,47 @@ from tulle.errors import UserError
 @click.command()
 @json_option()
 @pass_session
-def list_claims(session: Session, as_json: bool) -> None:
-    """List the Compose services with local data, and the host that owns each.
+def list_services(session: Session, as_json: bool) -> None:
+    """List the Compose services of all hosts, including stopped ones, and the host that owns each one's data.
 
-    A row without a service is a published port of the project, or a host that has a project with a generic
-    name, such as "app".
+    A second table has the other claims: published ports, and generic project names such as "app".
     """
-    response = session.client.get_json("claims")
+    response = session.client.get_json("claims") | session.client.get_json("services")
     if as_json:
         say_json(response)
         return
+    owners = {(claim["project"], claim["service"]): claim for claim in response["claims"]}
     rows = [
         (
+            row["project"],
+            row["service"],
+            ", ".join(row["hosts"]) or "-",
+            row["state"],
+            f"{row['ready']}/{row['replicas']}",
+            ", ".join(row["images"]) or "-",
+            _data(row, owners.get((row["project"], row["service"]))),
+        )
+        for row in response["services"]
+    ]
+    say_table([("PROJECT", "SERVICE", "HOSTS", "STATE", "READY", "IMAGE", "DATA"), *rows])
+    others = [
+        (
             claim["project"] or "-",
-            claim["service"] or "-",
             claim["host"] + _state_of_host(claim),
             f"port {claim['detail']}" if claim["kind"] == "port" else claim["detail"] or "-",
         )
         for claim in response["claims"]
+        if not claim["service"]
     ]
-    say_table([("PROJECT", "SERVICE", "HOST", "CLAIMED"), *rows])
+    if others:
+        say("\n")
+        say_table([("PROJECT", "HOST", "CLAIMED"), *others])
+
+
+def _data(row: dict[str, Any], claim: dict[str, Any] | None) -> str:
+    if claim is None or not row["owners"]:
+        return "-"
+    return f"{row['data']} on {', '.join(row['owners'])}{_state_of_host(claim)}"
 
 
 def _state_of_host(claim: dict[str, Any]) -> str:

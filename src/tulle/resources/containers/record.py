@@ -89,6 +89,8 @@ class ContainerRecord(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=T
     """Why it gets no new clients although it runs."""
     is_second_copy: bool = False
     """Another host has the data of its service, so it has no DNS names and no published ports."""
+    is_single: bool = False
+    """``project up`` has started it here because no other host seemed to have its service."""
     volumes: tuple[str, ...] = ()
     """The named volumes that it mounts without keeping data in them. The claims list the others."""
     endpoints: tuple[EndpointRecord, ...] = ()

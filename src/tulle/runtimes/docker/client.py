@@ -76,6 +76,7 @@ class State(msgspec.Struct, frozen=True, rename="pascal"):
     restarting: bool = False
     paused: bool = False
     pid: int = 0
+    exit_code: int = 0
     started_at: str = ""
     health: Health | None = None
     error: str = ""

@@ -1,0 +1,163 @@
+"""Runs the ``docker`` command and Compose. Only Compose reads Compose files."""
+
+import shutil
+import subprocess
+from collections.abc import Sequence
+from functools import cache
+from typing import Any
+
+import msgspec
+
+from tulle.errors import UserError
+from tulle.resources.containers.compose_spec import MountSpec, ServiceSpec
+from tulle.resources.labels import HOSTS, REPLICATED
+
+
+def run(*words: str, check: bool = True, directory: str | None = None) -> subprocess.CompletedProcess[str]:
+    """Run a command without input. With ``check``, a failure raises UserError with its last line."""
+    if shutil.which(words[0]) is None:
+        raise UserError(f"the command {words[0]} is missing; install Docker with its Compose plugin")
+    options: Any = {"stdin": subprocess.DEVNULL, "capture_output": True, "text": True, "errors": "replace"}
+    done = subprocess.run(words, check=False, cwd=directory, **options)
+    if check and done.returncode:
+        reason = done.stderr.strip().rpartition("\n")[2]
+        raise UserError(reason or f"{words[0]} has exited with status {done.returncode}")
+    return done
+
+
+def inspect[Found](kind: str, names: Sequence[str], shape: type[Found]) -> list[Found]:
+    """The containers, images or volumes with these names. Those that do not exist are left out."""
+    if not names:
+        return []
+    done = run("docker", kind, "inspect", "--", *names, check=False)
+    found = msgspec.json.decode(done.stdout.strip() or "[]")
+    if len(found) < len(names):
+        run("docker", "version")  # the exit status is the same if the engine is down
+    return [msgspec.convert(each, shape) for each in found]
+
+
+def require_local_engine() -> None:
+    """The daemon's decisions are about this host, so Compose must not act on another."""
+    address = run("docker", "context", "inspect", "--format", "{{.Endpoints.docker.Host}}").stdout.strip()
+    if not address.startswith("unix://"):
+        raise UserError(
+            f"docker uses the engine at {address}; run this command on that host, or unset DOCKER_HOST and"
+            " run `docker context use default`"
+        )
+
+
+@cache
+def compose_command() -> tuple[str, ...]:
+    for words in (("docker", "compose"), ("docker-compose",)):
+        if shutil.which(words[0]) is not None:
+            done = run(*words, "version", "--short", check=False)
+            if not done.returncode and not done.stdout.startswith("1."):
+                return words
+    raise UserError("Docker Compose 2 or later is missing; install Docker's Compose plugin")
+
+
+class DockerVolume(msgspec.Struct, frozen=True, rename="pascal"):
+    name: str
+    mountpoint: str = ""
+    driver: str = ""
+    options: dict[str, str] | None = None
+    labels: dict[str, str] | None = None
+
+
+class _Mount(msgspec.Struct, frozen=True):
+    type: str
+    target: str = ""
+    source: str = ""
+    read_only: bool = False
+
+
+class _Dependency(msgspec.Struct, frozen=True):
+    condition: str = ""
+
+
+class _Deploy(msgspec.Struct, frozen=True):
+    replicas: int = 1
+
+
+class ComposeService(msgspec.Struct, frozen=True):
+    image: str = ""
+    labels: dict[str, str] = {}
+    volumes: list[_Mount] = []
+    volumes_from: list[str] = []
+    depends_on: dict[str, _Dependency] = {}
+    network_mode: str = ""
+    ipc: str = ""
+    pid: str = ""
+    scale: int = 1
+    deploy: _Deploy = _Deploy()
+
+    @property
+    def is_scaled_to_zero(self) -> bool:
+        return 0 in (self.scale, self.deploy.replicas)
+
+
+class _Volume(msgspec.Struct, frozen=True):
+    name: str
+    driver: str = ""
+    driver_opts: dict[str, str] = {}
+
+
+class Project(msgspec.Struct, frozen=True):
+    """The output of ``docker compose config``, without what tulle does not need, such as secrets."""
+
+    name: str
+    services: dict[str, ComposeService] = {}
+    volumes: dict[str, _Volume] = {}
+
+    @classmethod
+    def parse(cls, config: str) -> Project:
+        try:
+            # Compose doubles each dollar sign, so that its output is a valid Compose file.
+            return msgspec.json.decode(config.replace("$$", "$"), type=cls)
+        except msgspec.MsgspecError as error:
+            raise UserError(f"cannot read the output of `docker compose config`: {error}") from None
+
+    def specs(self) -> list[ServiceSpec]:
+        """The services as the daemon needs them. An existing volume takes precedence over its definition."""
+        names = [volume.name for volume in self.volumes.values()]
+        existing = {volume.name: volume for volume in inspect("volume", names, DockerVolume)}
+        return [
+            ServiceSpec(
+                name=name,
+                labels={key: value for key, value in service.labels.items() if key in (HOSTS, REPLICATED)},
+                mounts=[
+                    self._mount(each, existing) for each in service.volumes if each.type in ("volume", "bind")
+                ],
+                attached_to=_attached_to(service),
+                jobs=[
+                    job
+                    for job, dependency in service.depends_on.items()
+                    if dependency.condition == "service_completed_successfully"
+                ],
+            )
+            for name, service in self.services.items()
+        ]
+
+    def _mount(self, mount: _Mount, existing: dict[str, DockerVolume]) -> MountSpec:
+        if mount.type == "bind" or not mount.source:
+            return MountSpec(target=mount.target, source=mount.source, read_only=mount.read_only)
+        defined = self.volumes.get(mount.source, _Volume(mount.source))
+        volume = existing.get(defined.name) or DockerVolume(
+            defined.name, "", defined.driver, defined.driver_opts
+        )
+        return MountSpec(
+            target=mount.target,
+            source=volume.mountpoint,
+            volume=volume.name,
+            read_only=mount.read_only,
+            driver=volume.driver,
+            options=volume.options or {},
+        )
+
+
+def _attached_to(service: ComposeService) -> list[str]:
+    modes = service.network_mode, service.ipc, service.pid
+    names = [mode.removeprefix("service:") for mode in modes if mode.startswith("service:")]
+    return names + [
+        entry.partition(":")[0] for entry in service.volumes_from if not entry.startswith("container:")
+    ]

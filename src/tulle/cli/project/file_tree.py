@@ -1,0 +1,159 @@
+"""Describes, packs and unpacks the directories that ``project move`` copies. GNU tar does the copying."""
+
+import errno
+import hashlib
+import os
+import stat
+import subprocess
+import tempfile
+import zlib
+from collections.abc import Generator, Iterable, Iterator
+from contextlib import contextmanager, suppress
+from typing import IO
+
+from tulle.errors import UserError
+from tulle.host.system.system_calls import call_libc
+
+BLOCK = 1 << 20
+_ZEROS = bytes(BLOCK)
+_HOST_SPECIFIC = "security.selinux"
+"""The target's policy and Docker label the files there."""
+_TAR_OPTIONS = (
+    "--numeric-owner",
+    "--acls",
+    "--xattrs",
+    "--xattrs-include=*",
+    f"--xattrs-exclude={_HOST_SPECIFIC}",
+)
+
+
+def entries(root: str) -> Iterator[tuple[str, os.stat_result]]:
+    """The root and all that is below it, in a fixed order, with relative paths. Sockets cannot be copied."""
+    pending = ["."]
+    while pending:
+        path = pending.pop()
+        status = os.lstat(full := os.path.normpath(os.path.join(root, path)))
+        if stat.S_ISDIR(status.st_mode):
+            pending += sorted(os.path.join(path, name) for name in os.listdir(full))
+        if not stat.S_ISSOCK(status.st_mode):
+            yield path, status
+
+
+def size(root: str) -> int:
+    """The bytes that a directory takes on the disk. Files may come and go meanwhile, as its service runs."""
+    total = 0
+    for directory, _, names in os.walk(root):
+        for path in (directory, *(os.path.join(directory, name) for name in names)):
+            with suppress(FileNotFoundError):
+                total += os.lstat(path).st_blocks * 512
+    return total
+
+
+def stamp(roots: Iterable[str]) -> str:
+    """Differs after any write below these directories, because no process can set a file's ctime."""
+    result = hashlib.sha256()
+    for root in roots:
+        for path, status in entries(root):
+            result.update(repr((path, status.st_ino, status.st_size, status.st_ctime_ns)).encode())
+    return result.hexdigest()
+
+
+def digest(root: str) -> str:
+    """Equal for a directory and its exact copy: in content, owners, modes, times, links and attributes."""
+    result, first_names = hashlib.sha256(), dict[tuple[int, int], str]()
+    for path, status in entries(root):
+        full = os.path.join(root, path)
+        facts: list[object] = [path, status.st_mode, status.st_uid, status.st_gid, status.st_rdev]
+        if stat.S_ISLNK(status.st_mode):
+            facts.append(os.readlink(full))
+        elif stat.S_ISREG(status.st_mode):
+            first = (
+                first_names.setdefault((status.st_dev, status.st_ino), path) if status.st_nlink > 1 else path
+            )
+            facts += [
+                first,
+                status.st_size,
+                status.st_mtime_ns // 10**9,
+                checksum(full) if first == path else 0,
+            ]
+        result.update(repr([*facts, _attributes(full)]).encode())
+    return result.hexdigest()
+
+
+def checksum(path: str) -> int:
+    """A CRC of a file's content, which takes no time for holes. The service is down meanwhile, and SSH has
+    authenticated the data, so a cryptographic hash is not worth its time."""
+    result = offset = 0
+    with open(path, "rb", buffering=0) as file:
+        while True:
+            try:
+                offset = os.lseek(file.fileno(), offset, os.SEEK_DATA) // BLOCK * BLOCK
+            except OSError as error:
+                if error.errno == errno.ENXIO:  # there is no more data
+                    return result
+                raise
+            block = os.pread(file.fileno(), BLOCK, offset)
+            if not _ZEROS.startswith(block):  # a hole may be stored as zeros on the other host
+                result = zlib.crc32(block, zlib.crc32(offset.to_bytes(8), result))
+            offset += BLOCK
+
+
+def _attributes(path: str) -> list[tuple[str, bytes]]:
+    try:
+        names = set(os.listxattr(path, follow_symlinks=False)) - {_HOST_SPECIFIC}
+    except OSError as error:
+        if error.errno != errno.ENOTSUP:
+            raise
+        return []
+    return [(name, os.getxattr(path, name, follow_symlinks=False)) for name in sorted(names)]
+
+
+def pack(root: str) -> Iterator[bytes]:
+    """A directory as a tar archive. Raises UserError."""
+    # Status 1 means that a file has changed meanwhile, which the stamp shows too.
+    with _tar(root, "--create", "--sparse", "--format=posix", ".", accepted=(0, 1)) as (_, output):
+        while block := output.read(BLOCK):
+            yield block
+
+
+def unpack(root: str, archive: Iterable[bytes]) -> None:
+    """Raises UserError."""
+    options = "--extract", "--same-owner", "--same-permissions", "--warning=no-timestamp"
+    with _tar(root, *options) as (pipe, _), suppress(BrokenPipeError):  # tar has exited, and says why
+        for block in archive:
+            pipe.write(block)
+        pipe.flush()
+
+
+@contextmanager
+def _tar(
+    root: str, *options: str, accepted: tuple[int, ...] = (0,)
+) -> Generator[tuple[IO[bytes], IO[bytes]]]:
+    """The standard input and output of tar. If the block fails, they are closed, which ends tar."""
+    words = ["tar", "--directory", root, "--file=-", "--blocking-factor=128", *_TAR_OPTIONS, *options]
+    environment = {"PATH": os.environ.get("PATH", os.defpath), "LC_ALL": "C"}  # without TAR_OPTIONS
+    with tempfile.TemporaryFile() as errors:
+        process = subprocess.Popen(
+            words, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=errors, env=environment
+        )
+        assert process.stdin is not None
+        assert process.stdout is not None
+        try:
+            yield process.stdin, process.stdout
+        finally:
+            with suppress(BrokenPipeError):
+                process.stdin.close()
+            process.stdout.close()
+            process.wait()
+        if process.returncode not in accepted:
+            errors.seek(0)
+            raise UserError(errors.readline().decode(errors="replace").strip() or "tar has failed")
+
+
+def sync(path: str) -> None:
+    """Wait until all that was written to the file system with this path is on its disk."""
+    descriptor = os.open(path, os.O_RDONLY)
+    try:
+        call_libc("syncfs", descriptor)
+    finally:
+        os.close(descriptor)

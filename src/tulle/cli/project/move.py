@@ -1,0 +1,127 @@
+"""The command ``project move``, and the helper that it starts on the other host."""
+
+import os
+import re
+import shlex
+import sys
+from contextlib import nullcontext
+
+import click
+
+from tulle.cli.interruptions import interruptible
+from tulle.cli.project.move_checks import megabytes
+from tulle.cli.project.move_host import MoveHost
+from tulle.cli.project.move_steps import Move, Undecided
+from tulle.cli.project.remote import Connection, Side, serve
+from tulle.cli.session import Session, inform, json_option, note, pass_session, say_result, text_output
+from tulle.errors import UserError
+
+_PROJECT_NAME = re.compile(r"[a-z0-9][a-z0-9_-]*")
+
+
+@click.command()
+@click.argument("project")
+@click.argument("service")
+@click.argument("ssh_target")
+@click.option("--from", "pull", is_flag=True, help="Move the service from SSH_TARGET to this host instead.")
+@click.option(
+    "--directory",
+    metavar="PATH",
+    default="",
+    help="The project's directory on the target.  [default: that of its containers there, or of the source]",
+)
+@click.option("-y", "--yes", is_flag=True, help="Do not ask.")
+@json_option()
+@pass_session
+def move(
+    session: Session,
+    project: str,
+    service: str,
+    ssh_target: str,
+    pull: bool,
+    directory: str,
+    yes: bool,
+    as_json: bool,
+) -> None:
+    """Move a SERVICE of a Compose PROJECT to another host, with its data and the services that share it.
+
+    SSH_TARGET is what you give to `ssh`: root, or a user who may use `sudo`. The target needs the project's
+    files and the same images. The services are down while their data is copied and verified.
+
+    No data is deleted: the source's copy stays as outdated, and an old copy on the target is set aside. If
+    the command is interrupted, run it again.
+    """
+    if not _PROJECT_NAME.fullmatch(project):
+        raise click.UsageError(
+            f"{project[:80]!r} is not the name of a Compose project; see `tulle project ls`"
+        )
+    if directory and not os.path.isabs(directory):
+        raise click.UsageError("--directory needs an absolute path")
+    local = MoveHost(session.client, session.state_dir)
+    here, ssh = Side(local), shlex.join(("ssh", ssh_target))
+    copy_image = f"{ssh} docker save {{}} | docker load" if pull else f"docker save {{}} | {ssh} docker load"
+    with Connection.to(ssh_target) as connection, connection.helper() as there, text_output(as_json):
+        steps = Move(*((there, here) if pull else (here, there)), project, service, inform)
+        source, target = steps.source.name, steps.target.name
+        if steps.is_done:
+            inform(f"{service} of {project} is on {target} already")
+        else:
+            if warnings := steps.check(directory, copy_image):
+                note(f"Compose on {target}: {warnings}")
+            if not steps.has_moved:
+                _confirm(steps, yes)
+            try:
+                with interruptible():
+                    steps.run()
+            except Undecided:
+                raise
+            except (UserError, KeyboardInterrupt) as error:
+                state = _recover(steps, local, connection if pull else None)
+                raise UserError(f"{str(error) or 'interrupted'}. {state}") from None
+            inform(f"moved {', '.join(steps.services)} of {project} to {target}")
+            for command in steps.source.call(MoveHost.deletions):
+                inform(f"{source} keeps an outdated copy, which `{command}` there deletes")
+    if as_json:
+        fields = {
+            "services": steps.services,
+            "source": source,
+            "target": target,
+            "set_aside": steps.set_aside,
+        }
+        say_result(not steps.is_done, fields)
+
+
+def _confirm(steps: Move, yes: bool) -> None:
+    inform(f"{steps.source.name} will stop {', '.join(steps.leaving.containers)}")
+    for item in steps.leaving.items:
+        inform(f"{steps.target.name} will get {item.shown} ({megabytes(item.size)})")
+    if yes:
+        return
+    if sys.stdin is None or not sys.stdin.isatty():
+        raise UserError("nothing was changed; add --yes to move without a question")
+    if not click.confirm("continue?", err=True):
+        raise UserError("nothing was changed")
+
+
+def _recover(steps: Move, local: MoveHost, to_source: Connection | None) -> str:
+    """Start the source's containers again if it certainly owns the data. Returns what the user must know."""
+    source = steps.source.name
+    if steps.has_moved:
+        return "Both hosts have the data; run the same command again to finish the move"
+    try:
+        # A new helper, because the first may be in the middle of an archive.
+        with nullcontext(steps.source) if to_source is None else to_source.helper() as side:
+            side.call(MoveHost.start_again, steps.stopped)
+        local.discard_own()
+    except UserError as error:
+        return (
+            f"{source} still owns the data, but did not start again ({error}); run `tulle project up` there"
+        )
+    return f"{source} still owns the data{', and runs the services again' if steps.stopped else ''}"
+
+
+@click.command()
+@pass_session
+def helper(session: Session) -> None:
+    """Carry out the steps of a `project move` that another host runs."""
+    serve(MoveHost(session.client, session.state_dir), sys.stdin.buffer, sys.stdout.buffer)

@@ -1,0 +1,351 @@
+"""Finds what ``project move`` would copy, and refuses a move that would leave data behind or fail halfway.
+
+Each refusal is a UserError that says what to do.
+"""
+
+import os
+import shlex
+import shutil
+from collections import Counter
+from collections.abc import Sequence
+from pathlib import Path, PurePath
+
+import msgspec
+from msgspec import structs
+
+from tulle.cli.project import docker, file_tree
+from tulle.cli.project.move_values import Image, Item, Location, Service, Source, Target
+from tulle.errors import UserError
+from tulle.host.containers.local_data import has_files
+from tulle.host.system.paths import path_exists
+from tulle.resources.containers.compose_spec import Member, MountedData, MountSpec
+from tulle.resources.containers.data_stores import is_scratch
+from tulle.resources.containers.host_label import is_listed
+from tulle.resources.containers.record import Storage
+from tulle.resources.labels import HOSTS, PROJECT, REPLICATED, SERVICE
+
+SPARE_BYTES = 64 << 20
+"""What must stay free on the target, so that the copy does not fill the disk on which the daemon writes."""
+_DEFAULT_FILES = {
+    f"{stem}{override}.{suffix}"
+    for stem in ("compose", "docker-compose")
+    for override in ("", ".override")
+    for suffix in ("yaml", "yml")
+}
+
+
+class _State(msgspec.Struct, frozen=True, rename="pascal"):
+    running: bool
+    started_at: str
+
+    @property
+    def has_run(self) -> bool:
+        return not self.started_at.startswith("0001-")
+
+
+class _Mount(msgspec.Struct, frozen=True, rename="pascal"):
+    type: str
+    destination: str
+    source: str = ""
+    name: str = ""
+    writable: bool = msgspec.field(name="RW", default=True)
+
+
+class _Config(msgspec.Struct, frozen=True, rename="pascal"):
+    image: str
+    labels: dict[str, str] | None = None
+
+
+class Container(msgspec.Struct, frozen=True, rename="pascal"):
+    """A part of ``docker inspect``."""
+
+    id: str
+    name: str
+    image: str
+    state: _State
+    config: _Config
+    mounts: list[_Mount] = []
+
+    @property
+    def shown(self) -> str:
+        return self.name.lstrip("/")
+
+    def label(self, key: str) -> str:
+        return (self.config.labels or {}).get(key, "")
+
+
+class _Image(msgspec.Struct, frozen=True, rename="pascal"):
+    id: str
+    created: str = ""
+    layers: dict[str, object] = msgspec.field(name="RootFS", default_factory=dict)
+
+
+# -- the source ----------------------------------------------------------------------------------------------
+
+
+def survey_source(project: str, members: Sequence[Member]) -> Source:
+    containers = {
+        each.id: each for each in docker.inspect("container", [each.id for each in members], Container)
+    }
+    if len(containers) < len(members) or not members:
+        raise UserError("the containers have just changed; try again")
+    for member in members:
+        if member.is_replicated and not all(mount.is_read_only for mount in member.mounts):
+            raise UserError(
+                f"{member.service} has the label {REPLICATED}, so each host has its own data; start it on the"
+                f" target with `tulle project up {member.service}` instead"
+            )
+    location = _location_of(containers[members[0].id])
+    if not os.path.isdir(location.directory):
+        raise UserError(
+            f"the directory of {project}, {location.directory}, is not on this host; copy it there"
+        )
+    found = [
+        _item(each.service, mount, location) for each in members for mount in each.mounts if mount.is_written
+    ]
+    volumes = sorted({item.volume for item in found if item and item.volume})
+    directories = {PurePath(item.directory) for item in found if item and item.directory}
+    items = [_volume_item(volume) for volume in docker.inspect("volume", volumes, docker.DockerVolume)]
+    items += [
+        Item(directory=str(each)) for each in sorted(directories) if directories.isdisjoint(each.parents)
+    ]
+    paths = paths_of(items, location)
+    for user in users_of(paths):
+        if user.label(PROJECT) != project:
+            raise UserError(
+                f"the container {user.shown}, which is not part of {project}, mounts the same data and would"
+                " keep the outdated copy; remove that container first"
+            )
+        if user.state.running and user.id not in containers:
+            raise UserError(
+                f"{user.shown} uses the same data, and would not move with it; stop that container"
+            )
+    services = {each.service: _existing(containers[each.id], location) for each in members}
+    read = [mount for each in members for mount in each.mounts if mount.is_read_only]
+    inputs = {
+        each.volume.key for each in read if each.volume.storage is Storage.NAMED and has_files(each.source)
+    }
+    return Source(
+        location=location,
+        services=services,
+        containers=sorted(container.shown for container in containers.values()),
+        items=[
+            structs.replace(item, size=file_tree.size(path)) for item, path in zip(items, paths, strict=True)
+        ],
+        inputs=sorted(inputs.difference(volumes)),
+    )
+
+
+def _item(service: str, mount: MountedData, location: Location) -> Item | None:
+    """None for an empty anonymous volume, as that of a backup sidecar with the database's image."""
+    volume = mount.volume
+    if volume.storage is Storage.NAMED:
+        return Item(volume=volume.key)
+    if volume.storage is Storage.CONTAINER:
+        if mount.source and not has_files(mount.source):
+            return None
+        raise UserError(
+            f"{service} has data that is only in its container ({volume.shown}); give it a named volume, and"
+            " restore its data there first"
+        )
+    real = os.path.join(os.path.realpath(location.directory), volume.path)
+    if volume.path in ("", ".") or os.path.realpath(mount.source) != real:
+        raise UserError(
+            f"{service} writes to {mount.source}, which is not a directory inside {location.directory}; mount"
+            " it with :ro, or put its data into a named volume or a directory of the project first"
+        )
+    return Item(directory=volume.path)
+
+
+def _volume_item(volume: docker.DockerVolume) -> Item:
+    if volume.options:
+        raise UserError(
+            f"the volume {volume.name} has driver options, so its data is outside of Docker; copy it"
+            " yourself, and run `tulle project claim` on the target"
+        )
+    return Item(volume=volume.name, labels=volume.labels or {})
+
+
+def _existing(container: Container, location: Location) -> Service:
+    mounts = [
+        MountSpec(
+            target=mount.destination,
+            source=_relative(mount.source, location.directory) if mount.type == "bind" else "",
+            volume=mount.name,
+            read_only=not mount.writable,
+        )
+        for mount in container.mounts
+        if mount.type in ("bind", "volume")
+    ]
+    return Service(image=structs.replace(_image(container.image), name=container.config.image), mounts=mounts)
+
+
+def _location_of(container: Container) -> Location:
+    directory = container.label(f"{PROJECT}.working_dir")
+    files, env_files = (
+        [_relative(path, directory) for path in container.label(f"{PROJECT}.{key}").split(",") if path]
+        for key in ("config_files", "environment_file")
+    )
+    if _DEFAULT_FILES.issuperset(files):  # then each host may have its own override file
+        files = []
+    return Location(project=container.label(PROJECT), directory=directory, files=files, env_files=env_files)
+
+
+# -- the target ----------------------------------------------------------------------------------------------
+
+
+def survey_target(source: Source, directory: str) -> Target:
+    project = source.location.project
+    filters = f"--filter=label={PROJECT}={project}", f"--filter=label={SERVICE}"
+    own = docker.inspect(
+        "container", docker.run("docker", "ps", "-aq", *filters).stdout.split()[:1], Container
+    )
+    location = _location_of(own[0]) if own else source.location
+    if directory:
+        location = structs.replace(source.location, directory=os.path.normpath(directory))
+    if not os.path.isdir(location.directory):
+        raise UserError(
+            f"{location.directory} does not exist; copy the project's files there without its data, or"
+            " specify its directory with --directory"
+        )
+    config = *compose_words(location), "config", "--format", "json", *source.services
+    done = docker.run(*config, directory=location.directory)
+    defined, services = docker.Project.parse(done.stdout), {}
+    for spec in (spec for spec in defined.specs() if spec.name in source.services):
+        if defined.services[spec.name].is_scaled_to_zero:
+            raise UserError(f"the Compose file scales {spec.name} to 0; remove that setting")
+        for mount in spec.mounts:
+            if any(item.volume == mount.volume != "" for item in source.items) and (
+                mount.options or mount.driver not in ("", "local")
+            ):
+                raise UserError(
+                    f"the volume {mount.volume} has a driver or options, unlike on the source; remove them"
+                )
+        services[spec.name] = Service(
+            image=_image(defined.services[spec.name].image or f"{project}-{spec.name}"),
+            mounts=[
+                structs.replace(
+                    mount, source="" if mount.volume else _relative(mount.source, location.directory)
+                )
+                for mount in spec.mounts
+            ],
+            label=spec.labels.get(HOSTS),
+        )
+    return Target(location=location, services=services, warnings=done.stderr.strip())
+
+
+def check_destinations(source: Source, location: Location, paths: Sequence[str]) -> None:
+    if running := [user for user in users_of(paths) if user.state.running]:
+        raise UserError(f"{running[0].shown} uses the data that would be replaced; stop that container")
+    if foreign := [user for user in users_of(paths) if user.label(PROJECT) != location.project]:
+        raise UserError(f"{foreign[0].shown} mounts the data that would be replaced; remove that container")
+    needed, places = Counter[int](), dict[int, Path]()
+    for item, path in zip(source.items, paths, strict=True):
+        is_redirected = os.path.islink(path) or os.path.ismount(path)
+        if is_redirected or (os.path.exists(path) and not os.path.isdir(path)):
+            raise UserError(
+                f"{path} is a link, a mount point or a file; make it a plain directory, or remove it"
+            )
+        place = next(parent for parent in Path(path).parents if path_exists(parent))
+        places[device := place.stat().st_dev] = place
+        needed[device] += item.size
+    for device, place in places.items():
+        if (free := shutil.disk_usage(place).free) < needed[device] + SPARE_BYTES:
+            amounts = f"{megabytes(free)} free, and the copy needs {megabytes(needed[device] + SPARE_BYTES)}"
+            raise UserError(f"{place} has {amounts}; free some space")
+    existing = docker.inspect("volume", source.inputs, docker.DockerVolume)
+    if empty := set(source.inputs) - {volume.name for volume in existing if has_files(volume.mountpoint)}:
+        raise UserError(f"the volume {min(empty)} has no files; it is only read, so fill it as on the source")
+
+
+def compare(source: Source, target: Target, host: str, copy_image: str) -> None:
+    """Check that the target would run the same services with the copied data.
+
+    ``host`` is the target's name, and ``copy_image`` the command that copies the image in its braces.
+    """
+    for name, service in source.services.items():
+        theirs = target.services[name]
+        if theirs.label is not None and not is_listed(host, theirs.label):
+            raise UserError(f"the label {HOSTS} of {name} does not list {host}; change it on all hosts")
+        if theirs.image.id != service.image.id and (theirs.image.content or None) != service.image.content:
+            state = "is another image" if theirs.image.id else "is missing"
+            command = copy_image.format(shlex.quote(service.image.name))
+            raise UserError(
+                f"{theirs.image.name} {state} on {host}, and {name} must run the same image there; copy it"
+                f" with `{command}`, or update {name} first with `tulle project up`"
+            )
+        places = {(mount.target.rstrip("/"), mount.volume, mount.source) for mount in theirs.mounts}
+        for mount in service.mounts:
+            is_copied = any(_has(item, mount) for item in source.items)
+            if is_copied and (mount.target.rstrip("/"), mount.volume, mount.source) not in places:
+                raise UserError(
+                    f"{name} would not mount {mount.volume or f'./{mount.source}'} at {mount.target} on"
+                    f" {host}; give both hosts the same Compose file, and update the service first with"
+                    " `tulle project up`"
+                )
+
+
+def uncopied_paths(source: Source, services: dict[str, Service], *, read_only: bool) -> list[str]:
+    """The sources of these services' read-only or writable bind mounts that the move does not copy."""
+    mounts = (mount for service in services.values() for mount in service.mounts if mount.source)
+    mounts = (mount for mount in mounts if mount.read_only or not is_scratch(mount.target))
+    kept = (mount for mount in mounts if not any(_has(item, mount) for item in source.items))
+    return sorted({mount.source for mount in kept if mount.read_only == read_only})
+
+
+def _has(item: Item, mount: MountSpec) -> bool:
+    if item.volume:
+        return mount.volume == item.volume
+    return bool(mount.source) and PurePath(mount.source).is_relative_to(item.directory)
+
+
+# -- both ----------------------------------------------------------------------------------------------------
+
+
+def compose_words(location: Location) -> list[str]:
+    """Compose with the options of a project. Run it in the project's directory."""
+    words = [*docker.compose_command(), "-p", location.project, "--project-directory", location.directory]
+    words += [word for file in location.files for word in ("-f", file)]
+    return words + [word for file in location.env_files for word in ("--env-file", file)]
+
+
+def paths_of(items: Sequence[Item], location: Location) -> list[str]:
+    """Where this host has the items, or would have them."""
+    root = docker.run("docker", "info", "--format", "{{.DockerRootDir}}").stdout.strip()
+    return [
+        os.path.join(root, "volumes", item.volume, "_data")
+        if item.volume
+        else os.path.join(location.directory, item.directory)
+        for item in items
+    ]
+
+
+def users_of(paths: Sequence[str]) -> list[Container]:
+    """The containers that mount one of these directories, or something below it."""
+    real = [os.path.realpath(path) for path in paths]
+    containers = docker.inspect("container", docker.run("docker", "ps", "-aq").stdout.split(), Container)
+    return [
+        container
+        for container in containers
+        if any(
+            Path(mount.source).resolve().is_relative_to(path)
+            for mount in container.mounts
+            for path in real
+            if mount.source
+        )
+    ]
+
+
+def megabytes(size: int) -> str:
+    return f"{size / 1e6:,.0f} MB" if size >= 10**7 else f"{size / 1e6:.1f} MB"
+
+
+def _image(name: str) -> Image:
+    found = docker.inspect("image", [name], _Image)
+    if not found:
+        return Image(name=name)
+    return Image(name=name, id=found[0].id, content=f"{found[0].created} {found[0].layers.get('Layers')}")
+
+
+def _relative(path: str, directory: str) -> str:
+    return os.path.relpath(path, directory) if path and PurePath(path).is_relative_to(directory) else path

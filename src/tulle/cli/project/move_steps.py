@@ -1,0 +1,210 @@
+"""The order of the steps of ``project move``, which keeps the data safe from a kill at any point.
+
+1. Check both hosts, stop the services, and take a *stamp* of the source's data.
+2. Copy into new directories on the target, verify them, and rename them into place.
+3. Store both hosts' stamps in a *journal* on the source, and move the claim if its stamp is unchanged.
+4. When the source knows of the claim, and so refuses starts, compare its stamp once more. If a container has
+   slipped in, give the claim back and begin again. Otherwise mark the journal as settled.
+5. Start the services on the target, and remove the source's containers and the journal.
+
+The claim alone says which copy is the real one. While the source has it, a repeated command begins at step 1.
+When the target has it, the command continues at step 4. Without a journal, the target's claim is not from a
+move, and the command refuses.
+"""
+
+import time
+from collections.abc import Callable, Iterable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+
+from tulle.cli.project import move_checks
+from tulle.cli.project.move_checks import megabytes
+from tulle.cli.project.move_host import MoveHost
+from tulle.cli.project.move_values import Item, Journal
+from tulle.cli.project.remote import Side
+from tulle.errors import UserError
+
+MAX_COPIES = 3
+GOSSIP_TIMEOUT = 60.0
+"""Seconds to wait until one host knows of the other's claim."""
+PROGRESS_INTERVAL = 2.0
+
+
+class Undecided(UserError):
+    """Only a user can say which host has the right data."""
+
+
+class Move:
+    """Creating it checks both hosts, and changes nothing. ``show`` prints a line about the progress."""
+
+    def __init__(
+        self, source: Side, target: Side, project: str, service: str, show: Callable[[str], None]
+    ) -> None:
+        self.source, self.target, self._show = source, target, show
+        ours = source.call(MoveHost.enter, project, service)
+        source.name = ours.host
+        theirs = target.call(MoveHost.enter, project, service)
+        target.name = theirs.host
+        self._peers = {source: ours.peer, target: theirs.peer}
+        if theirs.peer not in ours.connected or ours.peer not in theirs.connected:
+            raise UserError(f"{source.name} and {target.name} are not connected; `tulle status` says why")
+        if theirs.is_ephemeral:
+            raise UserError(
+                f"{target.name} is an ephemeral host, and cannot own data; choose a permanent host"
+            )
+        self.services = sorted({member.service for member in ours.members})
+        self._claimed = [name for name in self.services if name in ours.owners]
+        self.is_done = not ours.members and bool(theirs.members) and ours.owners.get(service) != ours.peer
+        """Whether an earlier command has finished the move."""
+        if not ours.members and not self.is_done:
+            raise UserError(
+                f"{source.name} has no container of the service {service} of {project}; `tulle project ls`"
+                " lists the hosts, and `tulle project up` creates the container"
+            )
+        if any(ours.owners.get(name) != theirs.owners.get(name) for name in self.services):
+            raise UserError(
+                f"{source.name} and {target.name} do not agree yet on who owns the data; try again"
+            )
+        self._owners = {ours.owners[name] for name in self._claimed}
+        if self._owners - {ours.peer, theirs.peer} or len(self._owners) > 1:
+            raise UserError(
+                f"{source.name} does not own all data of {', '.join(self.services)}; `tulle project ls` lists"
+                " the owners"
+            )
+        self._claim_command = f"tulle project claim {project} {' '.join(self._claimed)}"
+        self.has_moved = self._owners == {theirs.peer}
+        """Whether the target has the claim, or may have it."""
+        self.set_aside: list[str] = []
+        self.stopped: list[str] = []
+        """The containers that this command has stopped."""
+
+    def check(self, directory: str, copy_image: str) -> str:
+        """Returns Compose's warnings about the target's project. See ``move_checks`` for the arguments."""
+        self.leaving = leaving = self.source.call(MoveHost.survey_source)
+        if leaving.items and not self._claimed:
+            raise UserError(
+                f"no host owns the data of {self.services[0]}; start it on {self.source.name} with a tulle"
+                " network first"
+            )
+        arriving = self.target.call(MoveHost.survey_target, leaving, directory)
+        if not self.has_moved:
+            move_checks.compare(leaving, arriving, self.target.name, copy_image)
+            self.target.call(MoveHost.check_destinations, leaving)
+            needed = move_checks.uncopied_paths(leaving, arriving.services, read_only=True)
+            if missing := self.target.call(MoveHost.missing, needed):
+                raise UserError(
+                    f"{missing[0]} is missing on {self.target.name}; it is only read, so copy it there first"
+                )
+            self._compare_files()
+        return arriving.warnings
+
+    def _compare_files(self) -> None:
+        """A single file, or a directory such as /etc/letsencrypt, is not claimed, but may be data."""
+        paths = move_checks.uncopied_paths(self.leaving, self.leaving.services, read_only=False)
+        ours, theirs = (side.call(MoveHost.contents, paths) for side in (self.source, self.target))
+        for path, content, copy in zip(paths, ours, theirs, strict=True):
+            if content not in ("", copy):
+                raise UserError(
+                    f"{path} is mounted writable, is not the same on {self.target.name}, and cannot be moved;"
+                    " stop its service and copy it first, or mount it with :ro"
+                )
+
+    def run(self) -> None:
+        copies = 0
+        while not (self.has_moved and self._is_settled()):
+            if (copies := copies + 1) > MAX_COPIES:
+                users = ", ".join(self.source.call(MoveHost.users)) or "a process"
+                raise UserError(f"{users} keeps using the data on {self.source.name}; stop that first")
+            if copies > 1:
+                self._show(f"the data on {self.source.name} was used meanwhile, so it is copied again")
+            if (journal := self._copy()) is not None:
+                self._hand_over(journal)
+        self._show(f"starting {', '.join(self.services)} on {self.target.name}")
+        self.target.call(MoveHost.start)
+        self.source.call(MoveHost.stop)
+        self.source.call(MoveHost.remove_containers)
+        self.source.call(MoveHost.write_journal, None)
+
+    def _copy(self) -> Journal | None:
+        """Steps 1 and 2. None if the source's data was used meanwhile."""
+        source, target = self.source, self.target
+        target.call(MoveHost.prepare)
+        self._show(f"stopping {', '.join(self.services)} on {source.name}")
+        self.stopped = sorted({*self.stopped, *source.call(MoveHost.running)})
+        source.call(MoveHost.stop)
+        if not (stamp := source.call(MoveHost.stamp)):
+            return None
+        self._compare_files()
+        for index, item in enumerate(self.leaving.items):
+            target.receive(index, self._with_progress(item, source.send(index)))
+        self._show("verifying the copy")
+        with ThreadPoolExecutor(1) as pool:
+            copied = pool.submit(target.call, MoveHost.staged_digests)
+            is_equal = source.call(MoveHost.digests) == copied.result()
+        if not is_equal:
+            if source.call(MoveHost.stamp) != stamp:
+                return None
+            raise UserError(
+                f"the copy on {target.name} differs from the original; check that its file system keeps"
+                " owners and extended attributes, and that its disk works"
+            )
+        for line in target.call(MoveHost.install):
+            self.set_aside.append(line)
+            self._show(f"on {target.name}, {line}")
+        return Journal(stamp, target.call(MoveHost.stamp))
+
+    def _with_progress(self, item: Item, archive: Iterable[bytes]) -> Iterator[bytes]:
+        self._show(f"copying {item.shown} ({megabytes(item.size)})")
+        sent, shown_at = 0, time.monotonic()
+        for block in archive:
+            yield block
+            sent += len(block)
+            if (now := time.monotonic()) >= shown_at + PROGRESS_INTERVAL:
+                self._show(f"  {megabytes(sent)} of {megabytes(max(sent, item.size))}")
+                shown_at = now
+
+    def _hand_over(self, journal: Journal) -> None:
+        """Step 3."""
+        self.source.call(MoveHost.write_journal, journal)
+        if self.source.call(MoveHost.stamp) == journal.source:
+            self.has_moved = True
+            if self._claimed:
+                self._show(f"moving the claim to {self.target.name}")
+            self._claim(self.target, self.source)
+
+    def _is_settled(self) -> bool:
+        """Step 4. False if the source has the claim again."""
+        source, target = self.source, self.target
+        if (journal := source.call(MoveHost.journal)) is None:
+            raise Undecided(
+                f"{target.name} owns the data already, but not by a move. To keep its data, run `tulle"
+                f" project up` there; to move {source.name}'s, run `{self._claim_command}` on {source.name}"
+                " first"
+            )
+        if journal.is_settled:
+            return True
+        if source.call(MoveHost.stamp) != journal.source:
+            if target.call(MoveHost.stamp) != journal.target:
+                raise Undecided(
+                    f"the data was used on both {source.name} and {target.name} since it was copied. To keep"
+                    f" {target.name}'s, run `tulle project up` there; to keep {source.name}'s, run"
+                    f" `{self._claim_command}` there"
+                )
+            self._claim(source, target)
+            self.has_moved = False
+        source.call(
+            MoveHost.write_journal, Journal(journal.source, journal.target, True) if self.has_moved else None
+        )
+        return self.has_moved
+
+    def _claim(self, owner: Side, other: Side) -> None:
+        """Give the data to one host, and wait until the other host knows that."""
+        if not self._claimed:
+            return
+        owner.call(MoveHost.claim, self._claimed)
+        deadline = time.monotonic() + GOSSIP_TIMEOUT
+        while set(map(other.call(MoveHost.group).owners.get, self._claimed)) != {self._peers[owner]}:
+            if time.monotonic() > deadline:
+                raise UserError(
+                    f"{other.name} has not heard that {owner.name} owns the data; see `tulle status`"
+                )
+            time.sleep(0.05)

@@ -1,0 +1,73 @@
+"""What the two hosts of a ``project move`` tell each other. Both run the same version of tulle."""
+
+import msgspec
+
+from tulle.resources.containers.compose_spec import MountSpec
+
+
+class Item(msgspec.Struct, frozen=True, kw_only=True):
+    """A named ``volume``, or else a ``directory`` relative to the project. ``labels`` are the volume's."""
+
+    volume: str = ""
+    directory: str = ""
+    labels: dict[str, str] = {}
+    size: int = 0
+
+    @property
+    def shown(self) -> str:
+        return f"the volume {self.volume}" if self.volume else f"./{self.directory}"
+
+
+class Location(msgspec.Struct, frozen=True, kw_only=True):
+    """Where a host has a Compose project. ``files`` and ``env_files`` are relative if they are inside it."""
+
+    project: str
+    directory: str
+    files: list[str] = []
+    env_files: list[str] = []
+
+
+class Image(msgspec.Struct, frozen=True, kw_only=True):
+    """``content`` identifies it across image stores: containerd's has other IDs than the classic one."""
+
+    name: str
+    id: str = ""
+    content: str = ""
+
+
+class Service(msgspec.Struct, frozen=True, kw_only=True):
+    """A service as its container on the source has it, or as the Compose file on the target defines it.
+
+    The ``source`` of a bind mount is relative if it is inside the project. ``label``: ``tulle.hosts``.
+    """
+
+    image: Image
+    mounts: list[MountSpec]
+    label: str | None = None
+
+
+class Source(msgspec.Struct, frozen=True, kw_only=True):
+    """What would leave the source. ``inputs``: the volumes with files that the services only read."""
+
+    location: Location
+    services: dict[str, Service]
+    containers: list[str]
+    items: list[Item]
+    inputs: list[str]
+
+
+class Target(msgspec.Struct, frozen=True, kw_only=True):
+    """The target's project. ``warnings`` are Compose's, such as about a variable that is not set."""
+
+    location: Location
+    services: dict[str, Service]
+    warnings: str
+
+
+class Journal(msgspec.Struct, frozen=True):
+    """Stored on the source from the copy's end to the move's end: each host's stamp, when both had the same
+    data. ``is_settled``: the source's data was still unchanged when it knew of the target's claim."""
+
+    source: str
+    target: str
+    is_settled: bool = False

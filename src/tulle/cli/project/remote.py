@@ -1,0 +1,216 @@
+"""Calls the methods of a ``MoveHost``, in this process or in a helper on another host.
+
+The helper is ``tulle move-helper`` in one SSH session, and exits when that ends. Both directions carry
+*frames*: a kind, a length, and a body. A call is answered by a result or an error. An archive is a series of
+data frames that ends with a result: it follows the call ``receive``, and precedes the answer to ``send``.
+"""
+
+import struct
+import subprocess
+import tempfile
+from collections.abc import Callable, Generator, Iterable, Iterator
+from contextlib import contextmanager, suppress
+from typing import IO, Any, Concatenate, get_type_hints
+
+import msgspec
+
+from tulle import __version__
+from tulle.cli.project.move_host import MoveHost
+from tulle.deploy.ssh import MARK, Caller, SshShell
+from tulle.errors import UserError
+
+_HEADER = struct.Struct("!cI")
+_CALL, _RESULT, _ERROR, _DATA = b"c", b"r", b"e", b"d"
+_GREETING = f"{MARK} {__version__}\n".encode()
+
+
+class Side:
+    """One host of a move. An error is raised as UserError, with the host's ``name``."""
+
+    def __init__(self, host: MoveHost) -> None:
+        self._host, self.name = host, "this host"
+
+    def call[**Arguments, Result](
+        self,
+        method: Callable[Concatenate[MoveHost, Arguments], Result],
+        /,
+        *args: Arguments.args,
+        **kwargs: Arguments.kwargs,
+    ) -> Result:
+        with self._named():
+            return method(self._host, *args, **kwargs)
+
+    def send(self, index: int) -> Iterator[bytes]:
+        with self._named():
+            yield from self._host.send(index)
+
+    def receive(self, index: int, archive: Iterable[bytes]) -> None:
+        with self._named():
+            self._host.receive(index, archive)
+
+    @contextmanager
+    def _named(self) -> Generator[None]:
+        try:
+            yield
+        except HostError:  # the other host's, from an archive
+            raise
+        except (UserError, OSError) as error:
+            raise HostError(f"on {self.name}: {error}") from None
+
+
+class HostError(UserError):
+    """An error whose text says on which host it has occurred."""
+
+
+class RemoteSide(Side):
+    def __init__(self, name: str, incoming: IO[bytes], outgoing: IO[bytes]) -> None:
+        self.name, self._incoming, self._outgoing = name, incoming, outgoing
+        self._is_busy = False
+
+    def call[**Arguments, Result](
+        self,
+        method: Callable[Concatenate[MoveHost, Arguments], Result],
+        /,
+        *args: Arguments.args,
+        **kwargs: Arguments.kwargs,
+    ) -> Result:
+        with self._named():
+            self._request(method.__name__, *args)
+            result: Result = msgspec.json.decode(self._response(), type=get_type_hints(method)["return"])
+            return result
+
+    def send(self, index: int) -> Iterator[bytes]:
+        with self._named():
+            self._request("send", index)
+            while (frame := _read(self._incoming))[0] == _DATA:
+                yield frame[1]
+            self._response(frame)
+
+    def receive(self, index: int, archive: Iterable[bytes]) -> None:
+        with self._named():
+            self._request("receive", index)
+            for block in archive:
+                _write(self._outgoing, _DATA, block)
+            _write(self._outgoing, _RESULT, b"")
+            self._response()
+
+    def _request(self, method: str, *arguments: object) -> None:
+        if self._is_busy:
+            raise UserError("the connection was interrupted in the middle of a step")
+        self._is_busy = True
+        _write(self._outgoing, _CALL, msgspec.json.encode([method, arguments]))
+
+    def _response(self, frame: tuple[bytes, bytes] | None = None) -> bytes:
+        kind, body = frame or _read(self._incoming)
+        self._is_busy = False
+        if kind != _RESULT:
+            raise UserError(body.decode(errors="replace"))
+        return body
+
+
+def _read(stream: IO[bytes]) -> tuple[bytes, bytes]:
+    if len(header := stream.read(_HEADER.size)) == _HEADER.size:
+        kind, length = _HEADER.unpack(header)
+        if len(body := stream.read(length)) == length:
+            return kind, body
+    raise _Closed("the connection broke")
+
+
+def _write(stream: IO[bytes], kind: bytes, body: bytes) -> None:
+    try:
+        stream.write(_HEADER.pack(kind, len(body)))
+        stream.write(body)
+        stream.flush()
+    except BrokenPipeError:
+        raise _Closed("the connection broke") from None
+
+
+class _Closed(UserError):
+    """The other process has exited, or SSH has lost the connection."""
+
+
+class Connection(SshShell):
+    """An SSH connection on which helpers can be started."""
+
+    @classmethod
+    @contextmanager
+    def to(cls, target: str) -> Generator[Connection]:
+        caller = Caller.find()
+        with tempfile.TemporaryDirectory(prefix="tulle-") as directory:
+            caller.own(directory)
+            connection = cls(target, f"{directory}/control", caller)
+            connection.open()
+            try:
+                yield connection
+            finally:
+                connection.close()
+
+    @contextmanager
+    def helper(self) -> Generator[Side]:
+        options: Any = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, **self._process_options()}
+        words = self._command_line("tulle move-helper")
+        with tempfile.TemporaryFile() as errors:
+            # In a session of its own, so that the source can be started again after Ctrl-C.
+            process = subprocess.Popen(words, stderr=errors, start_new_session=True, **options)
+            assert process.stdin is not None
+            assert process.stdout is not None
+            try:
+                with suppress(BrokenPipeError):
+                    process.stdin.write(self._first_line())
+                    process.stdin.flush()
+                # The user's shell may print something first.
+                greeting = next((line for line in process.stdout if MARK.encode() in line), b"")
+                if not greeting.endswith(_GREETING):
+                    errors.seek(0)
+                    said = errors.read().decode(errors="replace").strip().rpartition("\n")[2]
+                    raise UserError(
+                        f"cannot run tulle {__version__} as root on {self.name}{said and f' ({said})'};"
+                        f" install it with `tulle host add {self.name}`"
+                    )
+                yield RemoteSide(self.name, process.stdout, process.stdin)
+            finally:
+                with suppress(BrokenPipeError):
+                    process.stdin.close()
+                process.stdout.close()
+                with suppress(subprocess.TimeoutExpired):  # the helper releases its lock when it exits
+                    process.wait(10)
+                process.kill()
+                process.wait()
+
+
+def serve(host: MoveHost, incoming: IO[bytes], outgoing: IO[bytes]) -> None:
+    """The helper: carry out calls until the connection ends."""
+    outgoing.write(_GREETING)
+    outgoing.flush()
+    try:
+        while True:
+            name, arguments = msgspec.json.decode(_read(incoming)[1])
+            try:
+                result = _carry_out(host, name, arguments, incoming, outgoing)
+            except _Closed:
+                raise
+            except (UserError, OSError) as error:
+                _write(outgoing, _ERROR, str(error).encode(errors="replace"))
+            else:
+                _write(outgoing, _RESULT, msgspec.json.encode(result))
+    except _Closed:
+        host.discard_own()
+
+
+def _carry_out(
+    host: MoveHost, name: str, arguments: list[Any], incoming: IO[bytes], outgoing: IO[bytes]
+) -> object:
+    if name == "send":
+        for block in host.send(*arguments):
+            _write(outgoing, _DATA, block)
+        return None
+    if name == "receive":
+        archive = (body for _, body in iter(lambda: _read(incoming), (_RESULT, b"")))
+        try:
+            host.receive(arguments[0], archive)
+        finally:
+            for _ in archive:  # the rest, after an error
+                pass
+        return None
+    method = getattr(host, name)
+    return method(*map(msgspec.convert, arguments, get_type_hints(method).values(), strict=False))

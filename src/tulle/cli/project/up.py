@@ -1,0 +1,218 @@
+"""The command ``project up``: asks the daemon which services belong here, and has Compose start them."""
+
+import os
+import shlex
+import subprocess
+import sys
+from collections.abc import Sequence
+from pathlib import Path
+from typing import NamedTuple
+
+import click
+import msgspec
+
+from tulle.cli.project import docker
+from tulle.cli.session import Session, json_option, note, pass_session, say, say_json, say_table, text_output
+from tulle.errors import UserError
+from tulle.host.system.paths import path_exists
+from tulle.resources.containers.compose_spec import PlacementBody
+from tulle.resources.containers.placement import Plan
+
+_GLOBAL_WITH_VALUE = (
+    *("-f", "--file", "-p", "--project-name", "--profile", "--env-file", "--project-directory"),
+    *("--ansi", "--parallel", "--progress"),
+)
+_GLOBAL = (*_GLOBAL_WITH_VALUE, "--all-resources", "--compatibility")
+_WITH_VALUE = (
+    *_GLOBAL_WITH_VALUE,
+    *(
+        "--pull",
+        "--scale",
+        "-t",
+        "--timeout",
+        "--wait-timeout",
+        "--attach",
+        "--no-attach",
+        "--exit-code-from",
+    ),
+)
+_DELETING = "-y", "--yes", "-V", "--renew-anon-volumes"
+"""With these, Compose deletes a changed volume, or abandons an anonymous one."""
+_FILE_NAMES = "compose.yaml", "compose.yml", "docker-compose.yaml", "docker-compose.yml"
+
+
+class Arguments(NamedTuple):
+    """Compose's arguments in any order, sorted into what precedes ``up``, what follows it, and services."""
+
+    common: list[tuple[str, ...]]
+    options: list[tuple[str, ...]]
+    services: list[str]
+
+    @classmethod
+    def parse(cls, words: Sequence[str]) -> Arguments:
+        parsed, rest = cls([], [], []), iter(words)
+        for word in rest:
+            if not word.startswith("-"):
+                parsed.services.append(word)
+                continue
+            for option in _split(word):
+                if len(option) == 1 and option[0] in _WITH_VALUE:
+                    if (value := next(rest, None)) is None:
+                        raise click.UsageError(f"{option[0]} needs a value")
+                    option = option[0], value
+                if option[0] in _DELETING or (option[0] == "--scale" and option[1].endswith("=0")):
+                    raise click.UsageError(
+                        f"{' '.join(option)} can delete data; use it only with plain Compose"
+                    )
+                if option in (("-f", "-"), ("--file", "-")):
+                    raise click.UsageError("the Compose file is read twice, so it cannot be standard input")
+                (parsed.common if option[0] in _GLOBAL else parsed.options).append(option)
+        return parsed
+
+    def values(self, *names: str) -> list[str]:
+        return [option[1] for option in self.common if option[0] in names]
+
+    def compose(self) -> list[str]:
+        return [*docker.compose_command(), *(word for option in self.common for word in _words(option))]
+
+    def up(self, services: Sequence[str]) -> list[str]:
+        """Compose fails if ``--scale`` is about a service that is left out."""
+        kept = (
+            each for each in self.options if each[0] != "--scale" or each[1].partition("=")[0] in services
+        )
+        options = [word for option in kept if option != ("-d",) for word in _words(option)]
+        return [*self.compose(), "up", "-d", "--no-deps", *options, *services]
+
+
+def _split(word: str) -> list[tuple[str, ...]]:
+    """The options in one word, such as "--pull=never" or "-dt5", each with its value if the word has it."""
+    if word.startswith("--"):
+        return [tuple(word.split("=", 1))]
+    name, rest = word[:2], word[2:]
+    if rest and (name in _WITH_VALUE or rest.startswith("=")):
+        return [(name, rest.removeprefix("="))]
+    return [(name,), *(_split(f"-{rest}") if rest else ())]
+
+
+def _words(option: tuple[str, ...]) -> tuple[str, ...]:
+    return option if option[0] in _WITH_VALUE else ("=".join(option),)
+
+
+@click.command(context_settings={"ignore_unknown_options": True})
+@click.option("--dry-run", is_flag=True, help="Only print the placement, and the plain Compose command.")
+@json_option()
+@click.argument("words", nargs=-1, type=click.UNPROCESSED, metavar="[COMPOSE_OPTION]... [SERVICE]...")
+@pass_session
+def up(session: Session, dry_run: bool, as_json: bool, words: tuple[str, ...]) -> int:
+    """Start or update the services of a Compose project that belong to this host, and leave out the rest.
+
+    Run it in the project's directory, on each host. A service runs where its data is; or else on the hosts in
+    its label tulle.hosts; or else here if you specify it as SERVICE; or else where it has run before. A new
+    service starts on one host.
+
+    Compose's options, such as -f, -p, --profile, --build and --wait, and its exit status pass through.
+    """
+    arguments = Arguments.parse(words)
+    docker.require_local_engine()
+    if (read := _read_project(arguments)) is None:
+        return 1
+    project, selected = read
+    body = PlacementBody(
+        project=project.name,
+        directory=project_directory(arguments),
+        services=project.specs(),
+        named=arguments.services,
+        preview=dry_run,
+    )
+    plan = _placement(session, body, selected)
+    unscaled = [name for name in selected if project.services[name].is_scaled_to_zero]
+    here = [each.service for each in plan.services if each.is_here and each.service not in unscaled]
+    command = arguments.up(here) if here else []
+    with text_output(as_json):
+        _show(plan, unscaled, command, dry_run)
+    status, removed = 0, [replica.name for replica in plan.remove]
+    if not dry_run:
+        if command:
+            status = subprocess.run(command, stdout=sys.stderr if as_json else None, check=False).returncode
+        removed = _remove_replaced(session, body, selected) if plan.remove and not status else []
+    if as_json:
+        services = msgspec.to_builtins(plan.services)
+        say_json({"project": project.name, "services": services, "command": command, "removed": removed})
+    return status if status >= 0 else 128 - status
+
+
+def _read_project(arguments: Arguments) -> tuple[docker.Project, list[str]] | None:
+    """The project, and the services that `up` would start. None if Compose has failed, and has said why."""
+    config = [*arguments.compose(), "config", "--format", "json"]
+    projects = []
+    # The specified services may enable profiles, and the others may share volumes with them.
+    for named in ([], arguments.services) if arguments.services else ([],):
+        done = docker.run(*config, *named, check=False)
+        if done.returncode:
+            note(done.stderr.rstrip())
+            return None
+        projects.append(docker.Project.parse(done.stdout))
+    whole, selected = projects[0], projects[-1]
+    merged = docker.Project(whole.name, selected.services | whole.services, whole.volumes | selected.volumes)
+    if not any(option[0] == "--no-deps" for option in arguments.options):
+        return merged, list(selected.services)
+    return merged, arguments.services or list(selected.services)
+
+
+def project_directory(arguments: Arguments) -> str:
+    """Where Compose has the project, which ``config`` does not print. Symbolic links stay, as in Compose."""
+    current = os.environ.get("PWD", "")
+    if not (os.path.isabs(current) and os.path.isdir(current) and os.path.samefile(current, ".")):
+        current = os.getcwd()
+    if given := arguments.values("--project-directory"):
+        return os.path.normpath(os.path.join(current, given[-1]))
+    files = arguments.values("-f", "--file") or os.environ.get("COMPOSE_FILE", "").split(":")
+    if files[0]:
+        return os.path.dirname(os.path.normpath(os.path.join(current, files[0])))
+    above = Path(current), *Path(current).parents
+    return str(
+        next((each for each in above if any(path_exists(each / name) for name in _FILE_NAMES)), current)
+    )
+
+
+def _placement(session: Session, body: PlacementBody, selected: Sequence[str]) -> Plan:
+    try:
+        plan = msgspec.convert(
+            session.client.post("services", "placement", body=msgspec.to_builtins(body)), Plan
+        )
+    except UserError as error:
+        raise UserError(f"{error}. Nothing was changed", error.status) from None
+    return Plan(
+        services=[each for each in plan.services if each.service in selected],
+        remove=[replica for replica in plan.remove if replica.service in selected],
+        warnings=plan.warnings,
+    )
+
+
+def _show(plan: Plan, unscaled: Sequence[str], command: Sequence[str], dry_run: bool) -> None:
+    for warning in plan.warnings:
+        note(f"warning: {warning}")
+    rows = [
+        (each.service, "-", "left out: the Compose file scales it to 0")
+        if each.service in unscaled
+        else (each.service, ", ".join(each.hosts) + " (here)" * each.is_here or "-", each.reason)
+        for each in plan.services
+    ]
+    say_table([("SERVICE", "HOST", "REASON"), *rows])
+    if not command:
+        say("no service belongs to this host")
+    if dry_run:
+        for replica in plan.remove:
+            say(f"would remove {replica.name}, because {replica.service} is ready on another host")
+        if command:
+            say(shlex.join(command))
+
+
+def _remove_replaced(session: Session, body: PlacementBody, selected: Sequence[str]) -> list[str]:
+    """Asks again, because the other host's replica may have failed while Compose ran."""
+    replicas = _placement(session, msgspec.structs.replace(body, preview=True), selected).remove
+    for replica in replicas:
+        docker.run("docker", "stop", replica.id)
+        docker.run("docker", "rm", replica.id)
+        note(f"removed {replica.name}, because {replica.service} is ready on another host")
+    return [replica.name for replica in replicas]

@@ -1,0 +1,65 @@
+"""Translates a Compose file's services, and this host's containers, into the terms of the placement.
+
+Both take the same path as a container does in the claims, so that the placement and the claims agree on what
+is data.
+"""
+
+import hashlib
+from collections.abc import Iterable
+from pathlib import PurePath
+
+from msgspec import structs
+
+from tulle.core.containers.inventory import ContainerInfo, Inventory, Runtime, with_data
+from tulle.features.claims.subjects import local_container
+from tulle.host.containers.local_data import DataMount, volume_mount
+from tulle.resources.containers.compose_spec import MountSpec, PlacementBody, ServiceSpec
+from tulle.resources.containers.placement import Service
+from tulle.resources.labels import HOSTS, Labels
+
+_SOCKET_DIRECTORIES = "/run", "/var/run"
+
+
+def planned_service(spec: ServiceSpec, project: PlacementBody) -> Service:
+    """A service that may have no container yet. Blocking."""
+    labels = Labels(own=spec.labels, project=project.project, service=spec.name, directory=project.directory)
+    mounts = filter(None, map(_data_mount, spec.mounts))
+    container = with_data(ContainerInfo(id="", runtime=Runtime.DOCKER, labels=labels), mounts, ())
+    # A volume for sockets is often a tmpfs, which is not local data.
+    named = [DataMount("", mount.volume, mount.target) for mount in spec.mounts if mount.volume]
+    service = _service(container, spec.attached_to, named)
+    return structs.replace(service, jobs=tuple(spec.jobs))
+
+
+def existing_service(container: ContainerInfo, inventory: Inventory) -> Service:
+    owner = inventory.network_owner(container) if container.network_of else None
+    return _service(container, [owner.labels.service] if owner else [], ())
+
+
+def _service(container: ContainerInfo, attached_to: Iterable[str], further: Iterable[DataMount]) -> Service:
+    local = local_container(container)
+    mounts = [*(container.data or ()), *(container.other_mounts or ()), *further]
+    return Service(
+        name=container.labels.service,
+        label=container.labels.own.get(HOSTS),
+        mounts=local.mounts,
+        is_replicated=local.is_replicated,
+        sockets=frozenset(mount.volume or mount.path for mount in mounts if _has_sockets(mount)),
+        sources=frozenset(mount.volume or mount.path for mount in mounts),
+        attached_to=frozenset(attached_to),
+    )
+
+
+def _has_sockets(mount: DataMount) -> bool:
+    is_shareable = mount.is_named_volume or not mount.volume
+    return is_shareable and any(map(PurePath(mount.target).is_relative_to, _SOCKET_DIRECTORIES))
+
+
+def _data_mount(spec: MountSpec) -> DataMount | None:
+    mount = DataMount(spec.source, spec.volume, spec.target, is_read_only=spec.read_only)
+    if spec.source and not spec.volume:
+        return mount
+    # The volume may not exist yet. An anonymous volume is recognized by a name that looks like an ID.
+    name = spec.volume or hashlib.sha256(spec.target.encode()).hexdigest()
+    path = spec.source or f"/var/lib/docker/volumes/{name}/_data"
+    return volume_mount(structs.replace(mount, path=path, volume=name), spec.driver, spec.options)

@@ -1,0 +1,117 @@
+"""Collects the containers and claims of Compose services from gossip, and on request from the hosts."""
+
+from collections.abc import Iterable
+
+from msgspec import structs
+
+from tulle.core.containers.inventory import ContainerInfo
+from tulle.core.core import Core
+from tulle.core.node.rpc import Subject
+from tulle.errors import UserError
+from tulle.mesh.peername import PeerName
+from tulle.node.hosts import Role
+from tulle.resources.containers.claims import volumes_of
+from tulle.resources.containers.data_owners import DataOwners
+from tulle.resources.containers.record import Claim, ClaimKind
+from tulle.resources.containers.replicas import Host, Replica, ServiceRow, recorded, service_rows
+
+SUBJECT = Subject("replicas", str, list[Replica])
+"""The request is the name of a project, or "" for all."""
+
+
+class Directory:
+    def __init__(self, core: Core) -> None:
+        self._inventory, self._rpc, self._node = core.inventory, core.rpc, core.runner.node
+        self._channel, self.me = self._node.containers, self._node.hosts.me
+        core.rpc.serve(SUBJECT, self._respond)
+
+    def host(self, peer: PeerName) -> Host:
+        known, record = self._node.hosts[peer], self._channel.host_record(peer)
+        return Host(
+            id=peer,
+            name=known.name or (record.name if record is not None else "") or known.display_name,
+            connected=known.connected,
+            has_failed=peer != self.me and not known.state.is_reachable,
+            is_ephemeral=known.role is Role.EPHEMERAL,
+        )
+
+    def hosts(self) -> list[Host]:
+        """The hosts that gossip their containers, including this host and unreachable ones."""
+        return list(map(self.host, self._channel.peers))
+
+    def owners(self, project: str) -> DataOwners:
+        return DataOwners(self._channel.project_claims(project), self._channel.peers)
+
+    def data_claims(self, project: str) -> list[Claim]:
+        """The standing claims that have data, the best one first."""
+        return [claim for claim in self.owners(project).standing if volumes_of(claim)]
+
+    def containers(self, project: str = "") -> list[ContainerInfo]:
+        """This host's containers of a project's services, or of all projects, even if they never started."""
+        return [
+            container
+            for container in self._inventory
+            if container.labels.project and project in ("", container.labels.project)
+            if not container.labels.one_off
+        ]
+
+    def local(self, project: str = "") -> list[Replica]:
+        return [
+            Replica(
+                host=self.me,
+                id=container.id,
+                name=container.name,
+                project=container.labels.project,
+                service=container.labels.service,
+                image=container.image,
+                runs=container.runs,
+                is_ready=container.runs and container.ready and not self._is_second_copy(container),
+                has_failed=container.has_failed,
+                has_data=container.data != () or container.is_data_store,
+            )
+            for container in self.containers(project)
+            if container.has_run
+        ]
+
+    def _is_second_copy(self, container: ContainerInfo) -> bool:
+        record = self._channel.get(self.me, (self._inventory.network_owner(container) or container).id)
+        return record is not None and record.is_second_copy
+
+    async def _respond(self, project: str) -> list[Replica]:
+        if self._inventory.unlisted:
+            raise UserError("the container engine has not listed its containers yet; try again", 503)
+        return self.local(project)
+
+    async def replicas(self, project: str = "") -> list[Replica]:
+        """The replicas on this host and on the hosts that have the project. They are asked, because gossip
+        lacks some containers. It serves only for the hosts that do not respond."""
+        records = self._channel.of_project(project) if project else self._channel.all()
+        gossiped = recorded(records)
+        claims = self._channel.claims(ClaimKind.DATA, project or None)
+        # A project with the same name that uses only bridges on some host is another project.
+        known = {(replica.host, replica.project) for replica in gossiped}
+        known |= {(claim.host, claim.project) for claim in claims}
+        known |= {(self.me, name) for name in {project, *(name for _, name in known)}}
+        asked = {host for host, _ in known if self._node.hosts.is_connected(host)}
+        responses = await self._rpc.call_each(asked, SUBJECT, project)
+        found = [replica for replica in gossiped if not isinstance(responses.get(replica.host), list)]
+        for host, response in responses.items():
+            if isinstance(response, list):
+                found += [
+                    structs.replace(each, host=host) for each in response if (host, each.project) in known
+                ]
+        return [replica for replica in found if replica.host in self._channel.peers]
+
+    def rows(self, replicas: list[Replica], projects: Iterable[str]) -> list[ServiceRow]:
+        """The rows for these replicas, and for the claims of these projects."""
+        claims, lost = list[Claim](), dict[PeerName, Host]()
+        for project in projects:
+            claims += self.data_claims(project)
+            for claim, name in self.owners(project).lost.items():
+                lost[claim.host] = Host(id=claim.host, name=name, connected=False, has_failed=True)
+        peers = {replica.host for replica in replicas} | {claim.host for claim in claims}
+        return service_rows(replicas, claims, {peer: self.host(peer) for peer in peers} | lost)
+
+    async def all_rows(self) -> list[ServiceRow]:
+        claims = (*self._channel.claims(ClaimKind.DATA), *self._channel.claims(ClaimKind.LOST))
+        return self.rows(await self.replicas(), {claim.project for claim in claims})

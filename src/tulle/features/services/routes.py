@@ -1,0 +1,85 @@
+"""The HTTP routes of ``tulle project ls``, ``up`` and ``move``."""
+
+import asyncio
+
+from aiohttp import web
+
+from tulle.api.responses import as_json, read_body
+from tulle.core.containers.inventory import Inventory
+from tulle.errors import UserError
+from tulle.features.services.compose_model import existing_service, planned_service
+from tulle.features.services.directory import Directory
+from tulle.features.services.status import SingleServices
+from tulle.mesh.peername import format_name
+from tulle.resources.containers.compose_spec import Group, Member, MountedData, PlacementBody
+from tulle.resources.containers.placement import Cluster, groups, place
+
+
+class ServiceRoutes:
+    def __init__(self, directory: Directory, inventory: Inventory, singles: SingleServices) -> None:
+        self._directory, self._inventory, self._singles = directory, inventory, singles
+
+    def routes(self) -> list[web.RouteDef]:
+        return [
+            web.get("/services", self.list_services),
+            web.post("/services/placement", self.placement),
+            web.get("/services/group", self.group),
+        ]
+
+    async def list_services(self, request: web.Request) -> web.Response:
+        return as_json({"services": await self._directory.all_rows()})
+
+    async def placement(self, request: web.Request) -> web.Response:
+        body, directory = await read_body(request, PlacementBody), self._directory
+        self._require(body.project)
+        services = await asyncio.to_thread(lambda: [planned_service(spec, body) for spec in body.services])
+        replicas = await directory.replicas(body.project)
+        cluster = Cluster(
+            me=directory.me,
+            project=body.project,
+            hosts=directory.hosts(),
+            owners=directory.owners(body.project),
+            replicas=replicas,
+        )
+        plan = place(services, cluster, set(body.named))
+        if not body.preview:
+            self._singles.placed(body.project, plan.services)
+        return as_json(plan)
+
+    async def group(self, request: web.Request) -> web.Response:
+        project, service = request.query.get("project", ""), request.query.get("service", "")
+        self._require(project)
+        directory, me = self._directory, self._directory.host(self._directory.me)
+        containers = directory.containers(project)
+        if not all(container.is_described for container in containers):
+            raise UserError(f"Docker has not described all containers of {project[:80]} yet; try again", 503)
+        services = {container.id: existing_service(container, self._inventory) for container in containers}
+        tied = [{one.name for one in group} for group in groups(list(services.values()))]
+        names = set[str]().union(*(group for group in tied if service in group))
+        members = [
+            Member(
+                ident,
+                one.name,
+                [MountedData.of(each.volume, each.source, each.access) for each in one.mounts],
+                one.is_replicated,
+            )
+            for ident, one in services.items()
+            if one.name in names
+        ]
+        group = Group(
+            peer=format_name(me.id),
+            host=me.name,
+            is_ephemeral=me.is_ephemeral,
+            connected=[format_name(host.id) for host in directory.hosts() if host.connected],
+            members=sorted(members, key=lambda member: member.service),
+            owners={
+                claim.service: format_name(claim.host) for claim in reversed(directory.data_claims(project))
+            },
+        )
+        return as_json(group)
+
+    def _require(self, project: str) -> None:
+        if not project:
+            raise UserError("specify a project")
+        if self._inventory.unlisted:
+            raise UserError("the container engine has not listed its containers to tulle yet; try again", 503)

@@ -1,0 +1,81 @@
+"""What ``tulle project up`` and ``tulle project move`` exchange with their daemon."""
+
+import msgspec
+
+from tulle.resources.containers.observations import Access
+from tulle.resources.containers.record import Volume
+
+
+class MountSpec(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    """A volume or bind mount of a service. ``source`` is its path on the host, and ``volume`` its name.
+
+    An anonymous volume has neither. ``driver`` and ``options`` are those of a named volume.
+    """
+
+    target: str
+    source: str = ""
+    volume: str = ""
+    read_only: bool = False
+    driver: str = ""
+    options: dict[str, str] = {}
+
+
+class ServiceSpec(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    """The part of a service in ``docker compose config`` that decides where it runs.
+
+    ``labels`` are only tulle's. ``attached_to``: the services whose namespaces or volumes it uses. ``jobs``:
+    the services that must have finished before it starts.
+    """
+
+    name: str
+    labels: dict[str, str] = {}
+    mounts: list[MountSpec] = []
+    attached_to: list[str] = []
+    jobs: list[str] = []
+
+
+class PlacementBody(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    """POST /services/placement. ``named``: the services on the command line. Without ``preview``, the daemon
+    remembers which services are meant to run only once."""
+
+    project: str
+    directory: str = ""
+    services: list[ServiceSpec]
+    named: list[str] = []
+    preview: bool = False
+
+
+class MountedData(msgspec.Struct, frozen=True):
+    """Local data that a container mounts. ``source`` is its directory."""
+
+    volume: Volume
+    source: str
+    is_written: bool
+    is_read_only: bool
+
+    @classmethod
+    def of(cls, volume: Volume, source: str, access: Access) -> MountedData:
+        return cls(volume, source, access is Access.WRITES, access is Access.READS)
+
+
+class Member(msgspec.Struct, frozen=True):
+    """A container on this host that must move together with a service."""
+
+    id: str
+    service: str
+    mounts: list[MountedData]
+    is_replicated: bool = False
+
+
+class Group(msgspec.Struct, frozen=True, kw_only=True):
+    """The response to GET /services/group. ``peer`` and ``host`` identify the responding host.
+
+    ``owners``: the peer ID of the host that owns each service with data of the project.
+    """
+
+    peer: str
+    host: str
+    is_ephemeral: bool
+    connected: list[str]
+    members: list[Member]
+    owners: dict[str, str]

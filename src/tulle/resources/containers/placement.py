@@ -1,0 +1,285 @@
+"""Decides on which hosts each service of a Compose project runs, for ``tulle project up``.
+
+Each host decides by itself, from the same claims and containers, so no protocol is needed. Services that
+share data, sockets or a namespace form a *group*, which is placed as one. The first rule that applies
+decides:
+
+1. A group runs on the host that owns its data, or that alone has files in its volumes.
+2. It runs on the hosts that the label ``tulle.hosts`` lists.
+3. It runs here if the user has specified one of its services.
+4. It stays on the hosts that have its containers, even stopped or unreachable ones.
+5. It starts on the first connected, permanent host by name that has the project, or else here.
+
+A group with data never gets several hosts, so for such a group the label only limits the rules 3 to 5.
+"""
+
+from collections.abc import Iterable, Sequence, Set
+from difflib import get_close_matches
+from enum import StrEnum
+
+import msgspec
+
+from tulle.errors import UserError
+from tulle.mesh.peername import PeerName
+from tulle.resources.containers.claims import covers
+from tulle.resources.containers.data_owners import DataOwners
+from tulle.resources.containers.host_label import is_listed, names_in
+from tulle.resources.containers.observations import Access, LocalContainer, Mount
+from tulle.resources.containers.record import Claim, ClaimKind, Storage
+from tulle.resources.containers.replicas import Host, Replica
+from tulle.resources.labels import HOSTS
+
+
+class Service(msgspec.Struct, frozen=True, kw_only=True):
+    """What the placement needs to know of a service in a Compose file."""
+
+    name: str
+    label: str | None = None
+    """The value of ``tulle.hosts``."""
+    mounts: tuple[Mount, ...] = ()
+    is_replicated: bool = False
+    sockets: frozenset[str] = frozenset()
+    """The volumes that it mounts below /run. ``sources`` are all that it mounts."""
+    sources: frozenset[str] = frozenset()
+    attached_to: frozenset[str] = frozenset()
+    """The services whose namespaces or volumes it uses."""
+    jobs: tuple[str, ...] = ()
+    """The services that must have finished before it starts."""
+
+    @property
+    def written(self) -> list[Mount]:
+        return [mount for mount in self.mounts if mount.access is Access.WRITES]
+
+
+class Rule(StrEnum):
+    DATA = "data"
+    LABEL = "label"
+    NAMED = "named"
+    STAYS = "stays"
+    NEW = "new"
+    UNDECIDED = "undecided"
+    """It is left out, because only a user can say which data it should use."""
+
+
+class Placement(msgspec.Struct, frozen=True, kw_only=True):
+    """Where a service runs, and why. ``hosts`` are names; ``is_here``: this host is among them."""
+
+    service: str
+    hosts: list[str]
+    is_here: bool
+    rule: Rule
+    reason: str
+
+
+class Plan(msgspec.Struct, frozen=True, kw_only=True):
+    services: list[Placement]
+    remove: list[Replica]
+    """This host's containers without data whose service is ready where it belongs."""
+    warnings: list[str]
+
+
+class Cluster(msgspec.Struct, frozen=True, kw_only=True):
+    """One host's view of one project. ``hosts`` includes every host with a replica or a standing claim."""
+
+    me: PeerName
+    project: str
+    hosts: Sequence[Host]
+    owners: DataOwners
+    replicas: Sequence[Replica]
+
+
+def groups(services: Sequence[Service]) -> list[list[Service]]:
+    """The sets of services that must run on the same host, each sorted by name."""
+    found: list[list[Service]] = []
+    for service in services:
+        tied = [group for group in found if any(_ties(service, one) or _ties(one, service) for one in group)]
+        found = [group for group in found if not any(group is other for other in tied)]
+        found.append(sorted([service, *(one for group in tied for one in group)], key=lambda one: one.name))
+    return found
+
+
+def _ties(one: Service, other: Service) -> bool:
+    if other.name in one.attached_to or one.sockets & other.sources:
+        return True
+    mounts = () if other.is_replicated else other.mounts
+    return any(written.volume.overlaps(mount.volume) for written in one.written for mount in mounts)
+
+
+def place(services: Sequence[Service], cluster: Cluster, named: Set[str] = frozenset()) -> Plan:
+    """``named``: the services on the command line. Raises UserError if labels cannot be followed."""
+    planner = _Planner(cluster, named)
+    decided = {name: each for group in groups(services) for name, each in planner.decide(group).items()}
+    placements = [planner.describe(each, decided) for each in sorted(services, key=lambda each: each.name)]
+    remove = [
+        replica
+        for replica in cluster.replicas
+        if replica.service in decided and planner.is_replaced(replica, decided[replica.service].hosts)
+    ]
+    return Plan(services=placements, remove=remove, warnings=planner.warnings)
+
+
+class _Decision(msgspec.Struct, frozen=True):
+    hosts: Set[PeerName]
+    rule: Rule
+    reason: str
+
+
+class _Planner:
+    def __init__(self, cluster: Cluster, named: Set[str]) -> None:
+        self._cluster, self._owners, self._me, self._named = cluster, cluster.owners, cluster.me, named
+        self._hosts = {host.id: host for host in cluster.hosts}
+        self.warnings: list[str] = []
+
+    def decide(self, group: Sequence[Service]) -> dict[str, _Decision]:
+        labelled = [(service, self._listed(service)) for service in group if service.label is not None]
+        allowed = set(self._hosts).intersection(*(hosts for _, hosts in labelled))
+        if not allowed:
+            names = " and ".join(service.name for service, _ in labelled)
+            raise UserError(
+                f"{names} must run on the same host, because they share a volume or a namespace, but their"
+                f" labels {HOSTS} have no host in common; give them the same label",
+                409,
+            )
+        by_data = {service.name: self._by_data(service, group) for service in group}
+        for service, hosts in labelled:
+            decision = by_data[service.name]
+            if decision is not None and decision.hosts and hosts.isdisjoint(decision.hosts):
+                raise self._contradiction(service, decision.hosts)
+        free = self._without_owner(group, allowed, bool(labelled))
+        decided = {name: decision or free for name, decision in by_data.items()}
+        return decided | self._refused_here(group, decided)
+
+    # -- rule 1 ----------------------------------------------------------------------------------------------
+
+    def _by_data(self, service: Service, group: Sequence[Service]) -> _Decision | None:
+        """A service's own claim comes first: a group may be split already, as by a shared ./backups."""
+        partners = sorted(group, key=lambda one: (one is not service, one.name not in service.attached_to))
+        for partner in partners:
+            if claims := self._claims(partner):
+                owner = claims[0].service
+                if claims[0] in self._owners.lost:
+                    host = self._owners.lost[claims[0]]
+                    return self._undecided(f"the data of {owner} has left the cluster with {host}", owner)
+                hosts = {claim.host for claim in claims if claim not in self._owners.lost}
+                return _Decision(
+                    hosts, Rule.DATA, "has its data" if owner == service.name else f"with {owner}"
+                )
+        written = [mount for one in group for mount in one.written]
+        named = self._with_files(mount for mount in written if mount.volume.storage is Storage.NAMED)
+        if len(named) > 1:
+            writer = next(one.name for one in partners if one.written)
+            return self._undecided(f"{' and '.join(self._names(named))} have files in its volumes", writer)
+        # Users copy directories to each host, so files in them decide only if this host has none.
+        hosts = named or self._with_files(mount for mount in written if not mount.has_files)
+        return (
+            _Decision({min(hosts, key=self._order)}, Rule.DATA, "has files in its volumes") if hosts else None
+        )
+
+    def _claims(self, service: Service) -> list[Claim]:
+        if service.is_replicated:
+            return []
+        of_mounts = (claim for mount in service.mounts for claim in self._owners.of_volume(mount.volume))
+        return self._owners.of_service(service.name) or list(of_mounts)[:1]
+
+    def _with_files(self, mounts: Iterable[Mount]) -> set[PeerName]:
+        notices = self._owners.of_kind(ClaimKind.UNCLAIMED)
+        return {notice.host for mount in mounts for notice in notices if covers(notice, mount.volume)}
+
+    def _refused_here(self, group: Sequence[Service], decided: dict[str, _Decision]) -> dict[str, _Decision]:
+        """Leave out what the daemon would refuse, because Compose would stop at it, and the group with it."""
+        here = [service for service in group if self._me in decided[service.name].hosts]
+        containers = [
+            LocalContainer(id="", subject=one.name, mounts=one.mounts, is_replicated=one.is_replicated)
+            for one in here
+        ]
+        for container in containers:
+            if (obstacle := self._owners.refusal(self._me, container, containers)) is not None:
+                others = self._names({claim.host for claim in obstacle.claims} - {self._me})
+                state = f"has data on {' and '.join(others)}" if others else "is outdated here"
+                decision = self._undecided(f"{obstacle.mount.volume.shown} {state}", container.service)
+                return {one.name: decision for one in here if not self._owners.is_owner(self._me, one.name)}
+        return {}
+
+    def _undecided(self, facts: str, service: str) -> _Decision:
+        command = f"tulle project claim {self._cluster.project} {service}"
+        return _Decision(set(), Rule.UNDECIDED, f"{facts}; run `{command}` on the host with the right data")
+
+    def _contradiction(self, service: Service, hosts: Set[PeerName]) -> UserError:
+        owner = self._names(hosts)[0]
+        return UserError(
+            f"the data of {service.name} is on {owner}, which its label {HOSTS} does not list; remove the"
+            f" label, or run `tulle project move {self._cluster.project} {service.name} SSH_TARGET` on"
+            f" {owner}",
+            409,
+        )
+
+    # -- rules 2 to 5 ----------------------------------------------------------------------------------------
+
+    def _listed(self, service: Service) -> set[PeerName]:
+        label, known = service.label or "", self._names(self._hosts)
+        unknown = [name for name in names_in(label) if not any(is_listed(host, name) for host in known)]
+        hosts = {host.id for host in self._hosts.values() if is_listed(host.name, label)}
+        for name in unknown or ([] if hosts else [label]):
+            nearest = get_close_matches(name, known, 1, cutoff=0.4)
+            hint = f"did you mean {nearest[0]}?" if nearest else "`tulle host ls` lists the hosts"
+            text = f"the label {HOSTS} of {service.name} lists {name[:80]!r}, which is not a host; {hint}"
+            if not hosts:
+                raise UserError(text, 409)
+            self.warnings.append(text)
+        return hosts
+
+    def _without_owner(self, group: Sequence[Service], allowed: set[PeerName], has_label: bool) -> _Decision:
+        names, has_data = {service.name for service in group}, any(service.written for service in group)
+        if has_label and (not has_data or len(allowed) == 1):
+            labelled = [service.name for service in group if service.label is not None]
+            return _Decision(allowed, Rule.LABEL, f"label {HOSTS} of {labelled[0]}")
+        present = allowed & {replica.host for replica in self._cluster.replicas if replica.service in names}
+        if has_data and present:
+            present = {self._me if self._me in present else min(present, key=self._order)}
+        if names & self._named and self._me in allowed:
+            return _Decision({self._me} if has_data else {self._me, *present}, Rule.NAMED, "you specified it")
+        if present:
+            return _Decision(present, Rule.STAYS, "has its container")
+        with_project = {replica.host for replica in self._cluster.replicas}
+        with_project |= {claim.host for claim in self._owners.standing}
+        usable = {
+            host for host in allowed if self._hosts[host].connected and not self._hosts[host].is_ephemeral
+        }
+        # With a label, "here" would start the data on each listed host.
+        candidates = usable & with_project or ((usable or allowed) if has_label else {self._me})
+        return _Decision({min(candidates, key=self._order)}, Rule.NEW, "new")
+
+    # -- the result ------------------------------------------------------------------------------------------
+
+    def describe(self, service: Service, decided: dict[str, _Decision]) -> Placement:
+        decision = decided[service.name]
+        notes = [decision.reason.removesuffix(f" of {service.name}")]
+        if decision.rule in (Rule.STAYS, Rule.NAMED) and len(decision.hosts) > 1:
+            notes.append(f"on several hosts without the label {HOSTS}")
+        if absent := self._names(host for host in decision.hosts if not self._hosts[host].connected):
+            notes.append(f"{' and '.join(absent)} {'is' if len(absent) == 1 else 'are'} unreachable")
+        for job in service.jobs if self._me in decision.hosts else ():
+            if job in decided and self._me not in decided[job].hosts:
+                elsewhere = ", ".join(self._names(decided[job].hosts)) or "no host"
+                notes.append(f"does not wait for {job} on {elsewhere}")
+        return Placement(
+            service=service.name,
+            hosts=self._names(decision.hosts),
+            is_here=self._me in decision.hosts,
+            rule=decision.rule,
+            reason="; ".join(notes),
+        )
+
+    def is_replaced(self, replica: Replica, hosts: Set[PeerName]) -> bool:
+        if replica.host != self._me or self._me in hosts or replica.has_data:
+            return False
+        others = (other for other in self._cluster.replicas if other.service == replica.service)
+        return any(
+            other.is_ready and other.host in hosts and self._hosts[other.host].connected for other in others
+        )
+
+    def _order(self, host: PeerName) -> tuple[str, PeerName]:
+        return self._hosts[host].name, host
+
+    def _names(self, hosts: Iterable[PeerName]) -> list[str]:
+        return sorted(self._hosts[host].name for host in hosts if host in self._hosts)

@@ -1,0 +1,100 @@
+"""The containers of Compose services as the placement, ``tulle project ls`` and ``status`` see them."""
+
+from collections.abc import Iterable, Mapping, Sequence
+
+import msgspec
+
+from tulle.mesh.peername import UNKNOWN_PEER, PeerName
+from tulle.resources.containers.record import Claim, ContainerRecord
+
+
+class Host(msgspec.Struct, frozen=True, kw_only=True):
+    """``connected``: gossip reaches it. ``has_failed``: not even its containers are reachable."""
+
+    id: PeerName
+    name: str
+    connected: bool = True
+    has_failed: bool = False
+    is_ephemeral: bool = False
+
+
+class Replica(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """A container that has run for a service. Hosts exchange it, so only add fields with defaults."""
+
+    host: PeerName = UNKNOWN_PEER
+    id: str
+    name: str = ""
+    project: str
+    service: str
+    image: str = ""
+    runs: bool = False
+    is_ready: bool = False
+    has_failed: bool = False
+    """It has exited with an error, and no user has stopped it. Gossip has neither this nor ``has_data``."""
+    has_data: bool = False
+
+
+def recorded(records: Iterable[ContainerRecord]) -> list[Replica]:
+    """The replicas that gossip knows. It lacks sidecars, and jobs that ran for only a moment."""
+    return [
+        Replica(
+            host=record.host,
+            id=record.id,
+            name=record.name,
+            project=record.project,
+            service=record.service,
+            image=record.image,
+            runs=record.runs,
+            is_ready=record.runs and record.not_ready is None and not record.is_second_copy,
+        )
+        for record in records
+        if record.project and record.service and not record.is_one_off
+    ]
+
+
+class ServiceRow(msgspec.Struct, frozen=True, kw_only=True):
+    """A row of ``tulle project ls``. ``state`` is "running", "unreachable", "failed", "stopped" or "no
+    container". ``data``: what it has claimed, on the hosts in ``owners``."""
+
+    project: str
+    service: str
+    hosts: list[str]
+    state: str
+    ready: int
+    replicas: int
+    images: list[str]
+    data: str
+    owners: list[str]
+
+
+def service_rows(
+    replicas: Iterable[Replica], claims: Iterable[Claim], hosts: Mapping[PeerName, Host]
+) -> list[ServiceRow]:
+    """One row for each service that has a container or one of these claims, sorted by project and service."""
+    found: dict[tuple[str, str], tuple[list[Replica], list[Claim]]] = {}
+    for replica in replicas:
+        found.setdefault((replica.project, replica.service), ([], []))[0].append(replica)
+    for claim in claims:
+        found.setdefault((claim.project, claim.service), ([], []))[1].append(claim)
+    return [
+        ServiceRow(
+            project=project,
+            service=service,
+            hosts=sorted({hosts[replica.host].name for replica in members}),
+            state=_state(members, hosts),
+            ready=sum(replica.is_ready and not hosts[replica.host].has_failed for replica in members),
+            replicas=len(members),
+            images=sorted({replica.image for replica in members}),
+            data=owned[0].detail if owned else "",
+            owners=sorted({hosts[claim.host].name for claim in owned}),
+        )
+        for (project, service), (members, owned) in sorted(found.items(), key=lambda item: item[0])
+    ]
+
+
+def _state(replicas: Sequence[Replica], hosts: Mapping[PeerName, Host]) -> str:
+    if running := [replica for replica in replicas if replica.runs]:
+        return "unreachable" if all(hosts[replica.host].has_failed for replica in running) else "running"
+    if any(replica.has_failed for replica in replicas):
+        return "failed"
+    return "stopped" if replicas else "no container"

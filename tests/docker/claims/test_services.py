@@ -1,0 +1,32 @@
+"""The daemon's part of placing services: the label ``tulle.hosts``, ``project ls`` and ``status``."""
+
+import pytest
+from shop_services import create_network, start_db, start_web, try_service
+
+from lab import wait_until
+from lab.engines import Engine
+from testlib.problem_codes import provoked
+from tulle.problems import Code
+
+
+@pytest.mark.smoke("services")
+def test_a_label_pins_a_service_and_a_missing_one_is_reported(joined: list[Engine]) -> None:
+    first, second = joined
+    create_network("pinned", first, second)
+    label = f"--label=tulle.hosts={first.host.short}"
+    start_db(first, "pinned")
+    start_web(second, "pinned")
+    assert try_service(first, "pinned", "cron", label).returncode == 0
+
+    def states() -> dict[str, str]:
+        rows = second.host.json("project", "ls")["services"]
+        return {row["service"]: row["state"] for row in rows if row["project"] == "pinned"}
+
+    wait_until(lambda: states() == dict.fromkeys(("cron", "db", "web"), "running"))
+    wait_until(lambda: "does not list this host" in try_service(second, "pinned", "cron", label).stderr)
+    first.docker("rm", "--force", "pinned-db-1")
+    wait_until(lambda: "db of pinned runs nowhere" in provoked(Code.SERVICE_DOWN, first.host.report()))
+    assert states()["db"] == "no container"
+    second.docker("rm", "--force", "pinned-web-1", "pinned-cron-1")
+    first.docker("rm", "--force", "pinned-cron-1")
+    first.docker("volume", "rm", "pinned_data")

@@ -1,0 +1,149 @@
+"""``tulle project move`` between two engines: what it copies and refuses, and a kill at each of its steps."""
+
+import shlex
+import subprocess
+import sys
+from typing import Any
+
+import pytest
+
+from lab import Lab, wait_until
+from lab.engines import IMAGE, Engine, joined_engines
+from systems.compose.placed_project import PlacedProject
+from testlib import interrupted_move
+from testlib.interrupted_move import AFTER_CLAIM, BEFORE_CLAIM, KILL
+
+SERVICES: dict[str, dict[str, Any]] = {
+    "db": {"volumes": ["data:/data", "./files/uploads:/uploads"]},
+    "backup": {"volumes": ["data:/data:ro", "/unused"], "network_mode": "service:db"},
+    "web": {},
+}
+
+
+class Shop(PlacedProject):
+    """``written``: the rows that the database has acknowledged."""
+
+    def __init__(self, lab: Lab) -> None:
+        super().__init__(joined_engines(lab, 2))
+        self.written: list[str] = []
+        self.write(SERVICES)
+        self.up(first := self.engines[0])
+        first.inside("shop-db-1", "sh", "-c", "head -c 3000000 /dev/urandom >/data/large")
+        self.add_row(first)
+        self.wait_known("db", first)
+
+    def row_command(self) -> str:
+        self.written.append(row := f"row{len(self.written)}")
+        return f"docker exec shop-db-1 sh -c 'echo {row} | tee -a /data/rows >>/uploads/rows'"
+
+    def add_row(self, engine: Engine) -> None:
+        self.sh(engine, self.row_command())
+
+    def move(self, source: Engine, target: Engine, *hook: str) -> subprocess.CompletedProcess[str]:
+        """Always from the first host, so a move back pulls. ``hook``: a step, and a command to run there."""
+        first, second = self.engines
+        words = ["shop", "db", second.host.short, "--yes", "--directory", str(self.directory(target))]
+        program = [sys.executable, interrupted_move.__file__, *hook] if hook else ["tulle", "project", "move"]
+        done = self.sh(first, shlex.join([*program, *words, *["--from"] * (source is second)]), check=False)
+        print(hook, done.stdout, done.stderr)
+        return done
+
+    def owner(self) -> Engine:
+        def agreed() -> list[Engine]:
+            one, other = (self.rows(engine)["db"]["owners"] for engine in self.engines)
+            return [engine for engine in self.engines if one == other == [engine.host.short]]
+
+        return wait_until(agreed, what="both hosts list one owner")[0]
+
+    def assert_complete(self, engine: Engine) -> None:
+        assert self.owner() is engine
+        assert [each for each in self.engines if "db" in self.running(each)] == [engine]
+        assert engine.inside("shop-backup-1", "cat", "/data/rows").split() == self.written
+        assert (self.directory(engine) / "files/uploads/rows").read_text().split() == self.written
+
+
+@pytest.mark.timeout(1800)
+def test_no_row_is_lost_by_a_kill_at_any_step(lab: Lab) -> None:
+    shop = Shop(lab)
+    source, target = shop.engines
+    for owner, steps in ((source, BEFORE_CLAIM), (target, AFTER_CLAIM)):
+        for step in steps:
+            assert shop.move(source, target, step, KILL).returncode in (-9, 137), step
+            shop.up(owner)
+            shop.add_row(owner)
+            shop.assert_complete(owner)
+    assert shop.move(source, target).returncode == 0
+    shop.assert_complete(target)
+    assert not list(shop.directory(target).glob("files/*incoming*"))
+
+
+@pytest.mark.timeout(900)
+def test_a_move_copies_again_keeps_old_copies_and_recovers(lab: Lab) -> None:
+    shop = Shop(lab)
+    first, second = shop.engines
+    first.inside("shop-db-1", "touch", "/data/deleted-later")
+    moved = shop.move(first, second, "claim", f"docker start shop-db-1 && {shop.row_command()}")
+    assert "was used meanwhile, so it is copied again" in moved.stdout
+    assert "`docker volume rm shop_data` there" in moved.stdout
+    shop.assert_complete(second)
+    assert shop.running(first) == ["web"]
+    assert "is on h2 already" in shop.move(first, second).stdout
+
+    for step, command, error in (
+        ("archive", "kill -TERM $PPID", "interrupted"),
+        ("staged_digests", "for copy in files/*incoming*; do echo >>$copy/rows; done", "differs from the"),
+    ):
+        failed = shop.move(second, first, step, command).stderr
+        assert error in failed
+        assert "h2 still owns the data, and runs the services again" in failed
+        shop.assert_complete(second)
+
+    second.inside("shop-db-1", "rm", "/data/deleted-later")
+    shop.add_row(second)
+    assert "the old files in the volume shop_data were set aside" in shop.move(second, first).stdout
+    shop.assert_complete(first)
+    assert first.inside("shop-db-1", "ls", "/data").split() == ["large", "rows"]
+    (old,) = first.docker("volume", "ls", "-q", "--filter", "name=shop_data.old").stdout.split()
+    assert "deleted-later" in first.docker("run", "--rm", "-v", f"{old}:/old", IMAGE, "ls", "/old").stdout
+    assert len(list(shop.directory(first).glob("files/uploads.old-*/rows"))) == 1
+
+
+@pytest.mark.timeout(900)
+def test_a_move_that_would_leave_data_behind_stops_nothing(lab: Lab) -> None:
+    shop = Shop(lab)
+    first, second = shop.engines
+
+    def refusal() -> str:
+        started = first.inspect("shop-db-1")["State"]["StartedAt"]
+        done = shop.move(first, second)
+        assert done.returncode == 1
+        assert first.inspect("shop-db-1")["State"]["StartedAt"] == started
+        assert second.docker("volume", "ls", "-q").stdout == ""
+        return done.stderr
+
+    unasked = shop.sh(
+        first, f"tulle project move shop db h2 --directory {shop.directory(second)} </dev/null", False
+    )
+    assert "h1 will stop shop-backup-1, shop-db-1" in unasked.stdout
+    assert "add --yes" in unasked.stderr
+    first.docker("create", "--name", "report", "-v", "shop_data:/data", IMAGE, "true")
+    assert "report, which is not part of shop" in refusal()
+    first.docker("rm", "report")
+    first.inside("shop-backup-1", "touch", "/unused/dump")
+    assert "backup has data that is only in its container" in refusal()
+    first.inside("shop-backup-1", "rm", "/unused/dump")
+
+    outside = first.host.directory / "outside"
+    for engine in shop.engines:
+        (shop.directory(engine) / "app.db").write_text(engine.host.short)
+    for mount, reason in (
+        (f"{outside}:/media", "not a directory inside"),
+        ("./app.db:/app.db", "mounted writable"),
+    ):
+        shop.write(SERVICES | {"db": {"volumes": [*SERVICES["db"]["volumes"], mount]}})
+        shop.up(first)
+        assert reason in refusal()
+    shop.write(SERVICES | {"db": {"volumes": ["data:/elsewhere"]}})
+    assert "db would not mount" in refusal()
+    second.docker("image", "rm", IMAGE)
+    assert f"`docker save {IMAGE} | ssh h2 docker load`" in refusal()

@@ -1,0 +1,114 @@
+"""``tulle project up``, the label ``tulle.hosts`` and services in ``status``, with the current Compose."""
+
+from collections.abc import Callable
+from typing import Any
+
+import pytest
+
+from lab import Lab, wait_until
+from lab.engines import joined_engines
+from systems.compose.placed_project import PlacedProject
+from testlib.health import assert_healthy
+from testlib.problem_codes import provoked
+from tulle.problems import Code
+
+SERVICES: dict[str, dict[str, Any]] = {
+    "db": {"volumes": ["data:/data"]},
+    "backup": {"volumes": ["data:/data:ro"]},
+    "migrate": {"command": "true"},
+    "scheduler": {"command": "sh -c 'until rm /tmp/crash; do sleep 0.2; done 2>/dev/null; exit 3'"},
+    "web": {
+        "labels": {"tulle.hosts": "*"},
+        "depends_on": {"migrate": {"condition": "service_completed_successfully"}},
+    },
+    "debug": {"profiles": ["debug"]},
+}
+
+
+def reported(lines: Callable[[], str], text: str) -> None:
+    wait_until(lambda: text in lines(), 60, f"status says {text!r}")
+
+
+@pytest.mark.timeout(900)
+def test_the_same_command_starts_on_each_host_what_belongs_there(lab: Lab) -> None:
+    first, second = engines = joined_engines(lab, 2)
+    shop = PlacedProject(engines)
+    shop.write(SERVICES)
+    placed = {name: ["h1"] for name in ("backup", "db", "migrate", "scheduler")} | {"web": ["h1", "h2"]}
+    assert shop.up(first) == placed
+    shop.wait_known("db", first)
+    preview = shop.sh(second, "tulle project up --dry-run -p shop --build").stdout
+    assert preview.endswith("compose -p shop up -d --no-deps --build web\n")
+    assert "does not wait for migrate on h1" in preview
+    assert shop.running(second) == []
+
+    refused = shop.sh(second, "docker-compose up -d db", check=False)
+    assert "To start what belongs here, run `tulle project up`" in refused.stderr
+    assert shop.up(second, "--wait") == placed
+    assert shop.up(second, "debug") == {"debug": ["h2"]}
+    assert (shop.running(first), shop.running(second)) == (
+        ["backup", "db", "scheduler", "web"],
+        ["debug", "web"],
+    )
+    assert shop.sh(second, "tulle project up --no-such-option", check=False).returncode != 0
+    assert_healthy(first.host, second.host)
+    states = {name: (row["state"], row["ready"], row["owners"]) for name, row in shop.rows(second).items()}
+    assert (states["db"], states["migrate"]) == (("running", 1, ["h1"]), ("stopped", 0, []))
+    assert "the volume shop_data on h1" in second.host.tulle("project", "ls")
+
+    # A label that contradicts the data changes nothing.
+    shop.write(SERVICES | {"db": SERVICES["db"] | {"labels": {"tulle.hosts": "h2"}}})
+    assert (
+        "`tulle project move shop db SSH_TARGET` on h1" in shop.sh(second, "tulle project up", False).stderr
+    )
+
+    # The last replica stays until another host has one. Plain Compose obeys the label then.
+    shop.write(SERVICES | {"scheduler": SERVICES["scheduler"] | {"labels": {"tulle.hosts": "h2"}}})
+    shop.up(first)
+    assert "scheduler" in shop.running(first)
+    shop.sh(first, "docker-compose up -d scheduler")
+    reported(
+        lambda: provoked(Code.SETTING_UNAPPLIED, first.host.report()),
+        "tulle.hosts of shop-scheduler-1 does not list this host",
+    )
+    shop.up(second)
+    shop.wait_known("scheduler", first, second)
+    shop.up(first)
+    assert "scheduler" not in shop.running(first)
+    refused = shop.sh(first, "docker-compose up -d scheduler", check=False)
+    assert "runs on h2, and its label tulle.hosts does not list this host" in refused.stderr
+
+    second.inside("shop-scheduler-1", "touch", "/tmp/crash")
+    reported(
+        lambda: provoked(Code.SERVICE_DOWN, second.host.report()), "shop-scheduler-1 has exited with an error"
+    )
+    shop.up(second)
+    shop.sh(second, "docker-compose stop scheduler")
+    assert_healthy(first.host, second.host)
+    shop.sh(first, "docker-compose rm -sf db")
+    reported(
+        lambda: provoked(Code.SERVICE_DOWN, first.host.report()),
+        "db of shop runs nowhere: this host has its data, but no",
+    )
+    shop.up(first)
+    shop.wait_known("db", first)
+
+    # In a partition, each side keeps its services, and starts the new one.
+    lab.partition([first.host], [second.host])
+    reported(
+        lambda: provoked(Code.SERVICE_DOWN, second.host.report()),
+        "db of shop runs nowhere: its host h1 is unreachable",
+    )
+    reported(
+        lambda: provoked(Code.HOST_UNREACHABLE, second.host.report()), "which ran backup of shop, db of shop"
+    )
+    reported(lambda: provoked(Code.HOST_UNREACHABLE, first.host.report()), "h2")
+    shop.write({name: SERVICES[name] for name in ("db", "backup")} | {"mailer": {}})
+    for engine in engines:
+        assert shop.up(engine) == {"backup": ["h1"], "db": ["h1"], "mailer": [engine.host.short]}
+    lab.heal()
+    reported(
+        lambda: provoked(Code.SERVICE_DUPLICATED, first.host.report()), "mailer of shop was started on h1, h2"
+    )
+    shop.sh(second, "docker-compose rm -sf mailer")
+    assert_healthy(first.host, second.host)

@@ -1,0 +1,37 @@
+"""``tulle project up`` passes Compose's arguments to their places."""
+
+from pathlib import Path
+
+import click
+import pytest
+
+from tulle.cli.project import docker
+from tulle.cli.project.up import Arguments, project_directory
+
+
+@pytest.mark.parametrize(
+    ("typed", "command"),
+    [
+        ("--build -f a.yaml --wait -pshop web", "-f a.yaml -p shop up -d --no-deps --build --wait web"),
+        ("-dt5 --pull=never --profile debug", "--profile debug up -d --no-deps -t 5 --pull never web"),
+        ("--scale web=3 --scale=db=2 --wait=true", "up -d --no-deps --scale web=3 --wait=true web"),
+    ],
+)
+def test_the_command(typed: str, command: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(docker, "compose_command", lambda: ("compose",))
+    assert Arguments.parse(typed.split()).up(["web"]) == ["compose", *command.split()]
+
+
+@pytest.mark.parametrize("typed", ["-y", "-dy", "--yes=true", "-V", "--scale db=0", "-f -", "--profile"])
+def test_what_could_delete_data_or_cannot_work_is_refused(typed: str) -> None:
+    with pytest.raises(click.UsageError):
+        Arguments.parse(typed.split())
+
+
+def test_the_projects_directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    (tmp_path / "below").mkdir()
+    (tmp_path / "compose.yaml").touch()
+    monkeypatch.chdir(tmp_path / "below")
+    typed = "", "-f ../a/b.yaml -f c.yaml", "-f c.yaml --project-directory /srv"
+    found = [project_directory(Arguments.parse(words.split())) for words in typed]
+    assert found == [str(tmp_path), str(tmp_path / "a"), "/srv"]

@@ -1,0 +1,208 @@
+"""The rules of ``tulle project up``, in examples and for random projects."""
+
+import random
+from collections.abc import Sequence
+from itertools import combinations
+
+import pytest
+
+from tulle.errors import UserError
+from tulle.mesh.peername import PeerName
+from tulle.resources.containers.claims import statement, with_volumes
+from tulle.resources.containers.data_owners import DataOwners
+from tulle.resources.containers.observations import Access, LocalContainer, Mount
+from tulle.resources.containers.placement import Cluster, Plan, Rule, Service, groups, place
+from tulle.resources.containers.record import Claim, ClaimKind, Storage, Volume
+from tulle.resources.containers.replicas import Host, Replica
+
+H1, H2, H3 = PEERS = PeerName(30), PeerName(20), PeerName(10)  # the names decide, not the peer IDs
+NAMES = {H1: "h1", H2: "h2", H3: "h3"}
+
+
+def volume(name: str, access: Access = Access.WRITES) -> Mount:
+    return Mount(volume=Volume(storage=Storage.NAMED, key=name, shown=f"the volume {name}"), access=access)
+
+
+def claim(host: PeerName, service: Service, kind: ClaimKind = ClaimKind.DATA) -> Claim:
+    new = Claim(host=host, kind=kind, project="shop", subject=service.name, volumes=())
+    return with_volumes(new, [mount.volume for mount in service.written])
+
+
+def replica(host: PeerName, service: str, **facts: bool) -> Replica:
+    return Replica(host=host, id=f"{service}-{host}", project="shop", service=service, **facts)
+
+
+def plan(
+    me: PeerName,
+    services: Sequence[Service],
+    claims: Sequence[Claim] = (),
+    replicas: Sequence[Replica] = (),
+    named: Sequence[str] = (),
+    absent: Sequence[PeerName] = (),
+    ephemeral: Sequence[PeerName] = (),
+) -> Plan:
+    hosts = [
+        Host(id=id_, name=NAMES[id_], connected=id_ not in absent, is_ephemeral=id_ in ephemeral)
+        for id_ in PEERS
+    ]
+    owners = DataOwners(claims, set(PEERS))
+    return place(
+        services, Cluster(me=me, project="shop", hosts=hosts, owners=owners, replicas=replicas), set(named)
+    )
+
+
+def hosts_of(result: Plan) -> dict[str, str]:
+    return {each.service: " ".join(each.hosts) for each in result.services}
+
+
+DB = Service(name="db", mounts=(volume("data"),))
+WEB = Service(name="web")
+
+
+def test_what_shares_data_sockets_or_a_namespace_follows_the_owner() -> None:
+    services = [
+        Service(name="db", mounts=DB.mounts, sockets=frozenset({"run"}), sources=frozenset({"run"})),
+        Service(name="reader", mounts=(volume("data", Access.READS),)),
+        Service(name="sidecar", attached_to=frozenset({"reader"})),
+        Service(name="pooler", sources=frozenset({"run"})),
+        Service(name="replicated", mounts=(volume("data", Access.SCRATCH),), is_replicated=True),
+    ]
+    result = plan(H1, services, [claim(H2, DB)], named=[each.name for each in services], absent=[H2])
+    assert hosts_of(result) == {
+        "db": "h2",
+        "pooler": "h2",
+        "reader": "h2",
+        "replicated": "h1",
+        "sidecar": "h2",
+    }
+    assert result.services[0].reason == "has its data; h2 is unreachable"
+
+
+def test_an_owner_keeps_its_service_despite_a_shared_volume() -> None:
+    one, other = (Service(name=name, mounts=(volume(name), volume("backups"))) for name in ("one", "other"))
+    assert hosts_of(plan(H1, [one, other], [claim(H1, one), claim(H2, other)])) == {
+        "one": "h1",
+        "other": "h2",
+    }
+
+
+def test_files_without_a_claim_decide_only_if_one_host_has_them() -> None:
+    notices = [claim(host, DB, ClaimKind.UNCLAIMED) for host in (H2, H3)]
+    assert hosts_of(plan(H1, [DB], notices[:1], named=["db"])) == {"db": "h2"}
+    (left_out,) = plan(H2, [DB], notices).services
+    assert (left_out.hosts, left_out.rule) == ([], Rule.UNDECIDED)
+    assert "h2 and h3 have files in its volumes; run `tulle project claim shop db`" in left_out.reason
+
+
+def test_lost_and_outdated_data_is_left_out() -> None:
+    lost = statement(ClaimKind.LOST, claim(PeerName(99), DB), "h9")
+    for known, reason in (
+        (lost, "has left the cluster with h9"),
+        (claim(H1, DB, ClaimKind.OUTDATED), "outdated"),
+    ):
+        (left_out,) = plan(H1, [DB], [known], named=["db"]).services
+        assert not left_out.is_here
+        assert reason in left_out.reason
+
+
+def test_labels() -> None:
+    result = plan(
+        H1, [Service(name="web", label="H2 h3, h33"), Service(name="agent", label="*")], named=["web"]
+    )
+    assert hosts_of(result) == {"agent": "h1 h2 h3", "web": "h2 h3"}
+    assert result.warnings == [
+        "the label tulle.hosts of web lists 'h33', which is not a host; did you mean h3?"
+    ]
+    assert hosts_of(plan(H1, [Service(name="db", label="h3, h2", mounts=DB.mounts)])) == {"db": "h2"}
+
+
+@pytest.mark.parametrize(
+    ("services", "error"),
+    [
+        ([Service(name="web", label="frontend")], "'frontend', which is not a host"),
+        ([Service(name="web", label="")], "'', which is not a host"),
+        ([Service(name="db", label="h2", mounts=DB.mounts)], "the data of db is on h1"),
+        (
+            [Service(name="a", label="h2"), Service(name="b", label="h3", attached_to=frozenset("a"))],
+            "a and b must run on the same host",
+        ),
+    ],
+)
+def test_a_label_that_cannot_be_followed_is_an_error(services: list[Service], error: str) -> None:
+    with pytest.raises(UserError, match=error):
+        plan(H1, services, [claim(H1, DB)])
+
+
+def test_a_service_stays_unless_the_user_adds_a_replica() -> None:
+    stopped = [replica(H3, "web")]
+    assert hosts_of(plan(H1, [WEB], replicas=stopped, absent=[H3])) == {"web": "h3"}
+    (added,) = plan(H1, [WEB], replicas=stopped, named=["web"]).services
+    assert (added.hosts, "on several hosts without the label" in added.reason) == (["h1", "h3"], True)
+
+
+def test_a_new_service_starts_on_the_first_usable_host_with_the_project() -> None:
+    others = [replica(H1, "other"), replica(H2, "other")]
+    assert hosts_of(plan(H3, [WEB], replicas=others)) == {"web": "h1"}
+    assert hosts_of(plan(H3, [WEB], replicas=others, ephemeral=[H1])) == {"web": "h2"}
+    assert hosts_of(plan(H3, [WEB], replicas=others, absent=[H1, H2])) == {"web": "h3"}
+
+
+def random_project(rng: random.Random) -> tuple[list[Service], list[Claim], list[Replica]]:
+    services = [
+        Service(
+            name=f"s{number}",
+            label=rng.choice([None] * 8 + ["*", "h2", "h1, h3"]),
+            mounts=tuple(volume(name, rng.choice(list(Access))) for name in "abcde" if rng.random() < 0.12),
+            attached_to=frozenset({f"s{rng.randrange(number)}"} if number and rng.random() < 0.1 else ()),
+        )
+        for number in range(6)
+    ]
+    claims = [
+        claim(rng.choice(PEERS), service, rng.choice([ClaimKind.DATA] * 3 + [ClaimKind.UNCLAIMED]))
+        for service in services
+        if service.written and rng.random() < 0.6
+    ]
+    replicas = [
+        replica(host, service.name, is_ready=rng.random() < 0.6, has_data=bool(service.written))
+        for service in services
+        for host in PEERS
+        if rng.random() < 0.2
+    ]
+    return services, claims, [*replicas, replica(rng.choice(PEERS), "known")]
+
+
+def test_connected_hosts_keep_the_promises_for_random_projects() -> None:
+    checked = 0
+    for seed in range(250):
+        services, claims, replicas = random_project(random.Random(seed))
+        try:
+            plans = {host: plan(host, services, claims, replicas) for host in PEERS}
+        except UserError:
+            continue
+        checked += 1
+        owners = DataOwners(claims, set(PEERS))
+        assert plan(H1, services[::-1], claims, replicas).services == plans[H1].services, seed
+        started = {
+            each.name: {host for host in PEERS if plans[host].services[index].is_here}
+            for index, each in enumerate(services)
+        }
+        for group in groups(services):
+            before = {each.host for each in replicas if each.service in {one.name for one in group}}
+            for service in group:
+                here, owning = started[service.name], {each.host for each in owners.of_service(service.name)}
+                assert not owning or here == owning, seed
+                if all(one.label is None for one in group):  # nothing starts twice
+                    assert len(here) <= 1 or here <= before, seed
+                container = LocalContainer(id="", subject=service.name, mounts=service.mounts)
+                assert not any(owners.obstacle(host, container) for host in here), seed
+            if not claims:
+                assert all(
+                    started[one.name] == started[other.name] for one, other in combinations(group, 2)
+                ), seed
+        removed = [each for result in plans.values() for each in result.remove]
+        for each in removed:
+            assert not each.has_data, seed
+            assert any(
+                one.service == each.service and one.is_ready and one not in removed for one in replicas
+            ), seed
+    assert checked > 150
