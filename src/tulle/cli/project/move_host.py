@@ -92,13 +92,15 @@ class MoveHost:
     # -- containers ------------------------------------------------------------------------------------------
 
     def running(self) -> list[str]:
-        """The IDs of the moving services' running containers, without one-off containers."""
+        """The IDs of the moving services' running containers, the most recently started one first."""
         found = docker.inspect("container", [each.id for each in self.group().members], move_checks.Container)
+        found.sort(key=lambda each: each.state.started_at, reverse=True)
         return [each.id for each in found if each.state.running]
 
     def stop(self) -> None:
-        """Compose knows the order, and each service's stop timeout."""
-        self._compose("stop", *self._services)
+        """Dependents stop first. Compose 2.26's ``stop`` fails if a dependency has moved away before."""
+        for container in self.running():
+            docker.run("docker", "stop", container)
 
     def start_again(self, containers: list[str]) -> None:
         found = docker.inspect("container", containers, move_checks.Container)
@@ -106,15 +108,13 @@ class MoveHost:
             docker.run("docker", "start", container.id)
 
     def start(self) -> None:
-        self._compose("up", "-d", "--no-deps", "--no-build", "--pull", "never", *self._services)
+        up = "up", "-d", "--no-deps", "--no-build", "--pull", "never", *self._services
+        docker.run(*move_checks.compose_words(self._location), *up, directory=self._location.directory)
 
     def remove_containers(self) -> None:
         """Otherwise a restart policy could start them with the outdated copy. Their volumes stay."""
         if containers := [member.id for member in self.group().members]:
             docker.run("docker", "rm", *containers)
-
-    def _compose(self, *words: str) -> None:
-        docker.run(*move_checks.compose_words(self._location), *words, directory=self._location.directory)
 
     def stamp(self) -> str:
         """Differs after a container has used the data, or after any write. Empty while it is in use."""

@@ -182,10 +182,10 @@ def _placement(session: Session, body: PlacementBody, selected: Sequence[str]) -
         )
     except UserError as error:
         raise UserError(f"{error}. Nothing was changed", error.status) from None
-    return Plan(
+    return msgspec.structs.replace(
+        plan,
         services=[each for each in plan.services if each.service in selected],
         remove=[replica for replica in plan.remove if replica.service in selected],
-        warnings=plan.warnings,
     )
 
 
@@ -195,7 +195,11 @@ def _show(plan: Plan, unscaled: Sequence[str], command: Sequence[str], dry_run: 
     rows = [
         (each.service, "-", "left out: the Compose file scales it to 0")
         if each.service in unscaled
-        else (each.service, ", ".join(each.hosts) + " (here)" * each.is_here or "-", each.reason)
+        else (
+            each.service,
+            ", ".join(host + " (here)" * (host == plan.host) for host in each.hosts) or "-",
+            each.reason,
+        )
         for each in plan.services
     ]
     say_table([("SERVICE", "HOST", "REASON"), *rows])

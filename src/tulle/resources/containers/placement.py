@@ -72,6 +72,8 @@ class Placement(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Plan(msgspec.Struct, frozen=True, kw_only=True):
+    host: str
+    """The name of this host."""
     services: list[Placement]
     remove: list[Replica]
     """This host's containers without data whose service is ready where it belongs."""
@@ -115,7 +117,8 @@ def place(services: Sequence[Service], cluster: Cluster, named: Set[str] = froze
         for replica in cluster.replicas
         if replica.service in decided and planner.is_replaced(replica, decided[replica.service].hosts)
     ]
-    return Plan(services=placements, remove=remove, warnings=planner.warnings)
+    host = next(host.name for host in cluster.hosts if host.id == cluster.me)
+    return Plan(host=host, services=placements, remove=remove, warnings=planner.warnings)
 
 
 class _Decision(msgspec.Struct, frozen=True):
