@@ -132,6 +132,10 @@ Their HTTP routes take these times, on the daemon's socket:
 These commands run on Debian 12 with systemd, the package and SSH. Each time is from one run of the command.
 
 {installation}
+`tulle project move` also verifies its copy, and waits until that is on the disk. Both hosts share the CPUs,
+and have their disks in memory. The times include the service's start.
+
+{project_move}
 ## Partitions
 
 Successful operations are counted on all sides, immediately after each partition begins. Each is local to one
@@ -188,6 +192,7 @@ _TABLES = {
     "commands": rows.commands,
     "routes": rows.routes,
     "installation": rows.installation,
+    "project_move": rows.project_move,
     "partitions": rows.partitions,
     "failover": rows.failover,
     "cluster_size": rows.cluster_size,

@@ -27,6 +27,7 @@ PARTS = {
     "docker_run": 3,
     "commands": 15,
     "installation": 20,
+    "project_move": 20,
     "host_traffic": 5,
     "etcd_partitions": 8,
     "pods": 12,

@@ -24,6 +24,8 @@ MANY_NAMES, BESIDE_STARTS = "many names", "beside starts"
 _FROM_THE_KERNEL = MANY_NAMES, BESIDE_STARTS, "glibc", "musl"
 MIN_DNS_RATE, MAX_DNS_TIME = 2.0, 0.5
 """Ratios to Docker's resolver that the daemon does not reach without the kernel's cache."""
+MAX_MOVE_RATIO = 1.2
+"""A service's downtime in ``project move``, relative to ``tar`` over SSH by hand."""
 _FAILOVER_SECONDS = {"failover": FAILOVER, "wan_failover": WAN_FAILOVER}
 
 
@@ -32,6 +34,8 @@ def missed(part: str, runs: Sequence[Any]) -> Iterator[str]:
     yield from _regressions(part, runs)
     if part == "dns_in_containers":
         yield from _slow_names(runs)
+    if part == "project_move" and (ratio := merge(runs)["ratio"]).median > MAX_MOVE_RATIO:
+        yield f"{part}: the downtime is {ratio:.2f} times that of tar over SSH, limit {MAX_MOVE_RATIO}"
     for run in runs:
         yield from _missed_in_run(part, run)
 

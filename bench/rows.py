@@ -191,6 +191,12 @@ def installation(figures: Figures) -> Iterator[Row]:
             )
 
 
+def project_move(figures: Figures) -> Iterator[Row]:
+    if move := figures.get("project_move"):
+        cells = {"Downtime, relative to `tar` over SSH": f"{move['ratio']:.2f}"}
+        yield Row(f"A volume of {move['megabytes']:.0f} MB", cells)
+
+
 def _by_size(figures: Figures, part: str) -> dict[str, Any]:
     """By the title of their column."""
     return {f"{size['hosts']} hosts × {size['containers']}": size for size in figures.get(part, ())}
