@@ -91,6 +91,18 @@ def test_a_cluster_is_encrypted_while_containers_communicate(lab: Lab) -> None:
     wait_until(lambda: boxes[2].pings(addresses[0]), what="a ping from the host that was off")
 
 
+def test_a_host_that_was_off_gets_the_trusted_subnets(lab: Lab) -> None:
+    hosts = one, off = lab.cluster(2)
+    wait_until(lambda: knows(off, hosts) and knows(one, hosts), what="they know each other")
+    off.stop()
+    wait_until(lambda: "off, follows" in str(one.refuses("cluster", "encrypt")), what="it is known to be off")
+    one.tulle("cluster", "encrypt", "--yes", "--trusted-subnets", "10.99.0.0/24")
+    off.relaunch()
+    wait_until(lambda: off.report()["Router"]["Encryption"], 60, "it follows")
+    assert off.report()["Router"]["TrustedSubnets"] == ["10.99.0.0/24"]
+    wait_until(lambda: "unencrypted fastdp" in " ".join(off.view("connections").split()), 60)
+
+
 def test_both_sides_of_a_partition_are_encrypted(lab: Lab) -> None:
     one, two, other = lab.cluster(3)
     for host in (one, two, other):

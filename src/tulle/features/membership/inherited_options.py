@@ -87,7 +87,9 @@ def to_pass_on(options: LaunchOptions) -> dict[str, str]:
 def for_handshake(options: LaunchOptions) -> str:
     """The options that this host announces to its neighbours and to new hosts, as JSON."""
     knows = {KNOWS_LIMITS: "false" if options.awaits_port_limits else "true"}
-    return json.dumps(as_texts(options, LEARNED) | to_pass_on(options) | knows)
+    # Only the subnets of `cluster encrypt`, for the hosts that were off. An option concerns only this host.
+    trusted = as_texts(options, {"trusted_subnets"} - options.given)
+    return json.dumps(as_texts(options, LEARNED) | to_pass_on(options) | trusted | knows)
 
 
 def has_inherited(records: Sequence[Record]) -> bool:

@@ -1,29 +1,33 @@
 """Remembers the host keys of an unauthenticated cluster, so that it can be encrypted while hosts are off.
 
 A host that was off finds the others unreachable when it returns. It then tries the encrypted handshake with
-their stored keys. If one of them knows its key, they have encrypted the cluster, and it follows. That needs
-their addresses, so a host stores the key and address of a caller before it reveals its own key.
+their stored keys. If one of them knows its key, they have encrypted the cluster, and it follows, with the
+trusted subnets that they announce. That needs their addresses, so a host stores the key and address of a
+caller before it reveals its own key.
 """
 
 import asyncio
 import contextlib
 import secrets
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Set
-from itertools import compress
 from random import SystemRandom
 
 import msgspec
 
+from tulle.config import flag_values
 from tulle.core.node.runner import NodeRunner, now
 from tulle.errors import BadMessage, UserError
 from tulle.events import Save
+from tulle.features.membership.cluster_query import options_in
 from tulle.host.state.store import Record
 from tulle.membership.channel import MembersChannel, ThisHost
 from tulle.membership.cluster_conversion import follow
 from tulle.membership.handshake.session import HostKeySession
 from tulle.membership.host_key import PUBLIC_SIZE
+from tulle.mesh.links.handshake import OPTIONS, QUERY
 from tulle.mesh.mesh_events import Address
 from tulle.mesh.peername import PeerName, format_name, parse_name
+from tulle.mesh.wire_protocol import Features
 
 KEYS = "open-host-key"
 """The kind of the records: the key of a host, and then its address in MessagePack."""
@@ -73,16 +77,21 @@ class PeerKeys:
     def _address_of(self, peer: PeerName) -> Address | None:
         return self._runner.node.mesh.address_of(peer) or self._addresses.get(peer)
 
-    async def watch(self) -> list[Save]:
-        """Learn keys, until the others have encrypted the cluster. Returns the state with which to follow."""
+    async def watch(self) -> tuple[list[Save], str]:
+        """Learn keys, until the others have encrypted the cluster.
+
+        Returns the state with which to follow, and the cluster's trusted subnets.
+        """
         while True:
             await asyncio.sleep(PAUSE)
             reachable = set(self._runner.node.hosts.others())
             self._forget_removed(reachable)
             await self._request_missing_keys(reachable)
             # Not all known hosts: `cluster encrypt --without` may have left some of them out.
-            if members := await self._encrypted_meanwhile(reachable):
-                return follow(self._me, members, self._rng, now())
+            if trusted := await self._encrypted_meanwhile(reachable):
+                changes = follow(self._me, {peer: self.keys[peer] for peer in trusted}, self._rng, now())
+                subnets, *others = set(trusted.values())
+                return changes, "" if others else subnets  # if the members disagree, encrypt everything
 
     def _forget_removed(self, reachable: Set[PeerName]) -> None:
         """Forget hosts that have left, and those whose IPAM ranges a user has given to other hosts."""
@@ -111,35 +120,46 @@ class PeerKeys:
             return None
         return key if len(key) == PUBLIC_SIZE else None
 
-    async def _encrypted_meanwhile(self, reachable: Set[PeerName]) -> dict[PeerName, bytes]:
-        """The keys of some unreachable hosts that are in an encrypted cluster, and know this host."""
+    async def _encrypted_meanwhile(self, reachable: Set[PeerName]) -> dict[PeerName, str]:
+        """Some unreachable hosts that have admitted this host, each with its cluster's trusted subnets."""
         at = now().mono
         self._unreachable_since = {
             peer: self._unreachable_since.get(peer, at) for peer in self.keys if peer not in reachable
         }
         away = [peer for peer, since in self._unreachable_since.items() if at >= since + UNREACHABLE_DELAY]
         chosen = self._rng.sample(away, min(len(away), _MAX_CONCURRENT))
-        results = await asyncio.gather(*map(self._has_admitted_this_host, chosen))
-        return {peer: self.keys[peer] for peer in compress(chosen, results)}
+        results = await asyncio.gather(*map(self._ask_as_member, chosen))
+        return {peer: found for peer, found in zip(chosen, results, strict=True) if found is not None}
 
-    async def _has_admitted_this_host(self, peer: PeerName) -> bool:
-        """Try the encrypted handshake, with a temporary member list that has only this peer."""
+    async def _ask_as_member(self, peer: PeerName) -> str | None:
+        """Try the encrypted handshake, with a temporary member list that has only this peer.
+
+        Returns the peer's trusted subnets; None unless it knows this host's key.
+        """
         if (address := self._address_of(peer)) is None:
-            return False
+            return None
         members = MembersChannel(self._me, self._rng)
         members.gatekeeper.admit(peer, self.keys[peer])
-        features: Mapping[str, str] = {"Name": format_name(self._me.name)}
+        features: Mapping[str, str] = {"Name": format_name(self._me.name), QUERY: "1"}
         session = HostKeySession(True, features, members.gatekeeper, secrets.token_bytes(32))
-        with contextlib.suppress(OSError, TimeoutError, BadMessage):
+        with contextlib.suppress(OSError, TimeoutError, BadMessage, UserError):
             async with asyncio.timeout(_HANDSHAKE_TIMEOUT):
                 reader, writer = await asyncio.open_connection(*address)
                 with contextlib.closing(writer):
                     writer.write(session.start())
-                    while not session.is_known and (data := await reader.read(1 << 16)):
-                        session.receive(data)
-                        if not session.is_known:
-                            writer.write(session.data_to_send())
-        return session.is_known
+                    while data := await reader.read(1 << 16):
+                        for item in session.receive(data):
+                            if isinstance(item, Features) and session.is_known:
+                                return _trusted_subnets(item)
+                        writer.write(session.data_to_send())
+        return None
+
+
+def _trusted_subnets(features: Features) -> str:
+    """Raises UserError."""
+    text = (options_in(features.values.get(OPTIONS, "")) or {}).get("trusted_subnets", "")
+    flag_values.subnets(text)  # only validates them
+    return text
 
 
 def is_key_record(record: Record) -> bool:
