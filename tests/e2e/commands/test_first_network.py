@@ -143,3 +143,16 @@ def test_leaving_removes_the_kernel_state_and_hands_over_the_addresses(lab: Lab)
     assert "tulle" not in links
     assert "tulle" not in two.run("nft", "list", "ruleset").stdout
     wait_until(lambda: one.owners() == {one.short}, what="the first host has all addresses")
+
+
+@pytest.mark.parametrize(
+    ("route", "mtu"),
+    [("-4 route add default dev eth0", 1376), ("-6 route add default dev eth0", 1370)],
+    ids=["ipv4", "ipv6"],
+)
+def test_init_and_join_use_the_mtu_that_fits_the_uplink(lab: Lab, route: str, mtu: int) -> None:
+    first, second = lab.make_hosts(2)
+    first.run("ip", *route.split())
+    first.tulle("init")
+    second.tulle("join", "--invitation", first.invite(), first.address)
+    assert [host.report()["MTU"] for host in (first, second)] == [mtu, mtu]
