@@ -5,7 +5,7 @@ import subprocess
 import pytest
 
 from lab import Host, Lab, Mode, wait_until
-from lab.reach import ANSWERED, Echo, attempt
+from lab.reach import ANSWERED, Echo, attempt, is_allowed
 
 
 def exposed_address(host: Host, *arguments: str) -> str:
@@ -49,7 +49,7 @@ def test_an_exposed_host_does_not_connect_subnets_and_bridges(lab: Lab) -> None:
 
 def test_a_client_behind_one_exposed_host_reaches_another(lab: Lab) -> None:
     near, far = lab.cluster(2)
-    router, server = (exposed_address(host, "--without-masquerade") for host in (near, far))
+    router, server = (exposed_address(host, "--without-masquerade", "--forward") for host in (near, far))
     client = lab.container("client")
     near.ip(f"link add lan up type veth peer name eth0 netns {client.name}")
     near.ip("address add 192.168.77.1/24 dev lan")
@@ -60,6 +60,25 @@ def test_a_client_behind_one_exposed_host_reaches_another(lab: Lab) -> None:
     far.ip(f"route add 192.168.77.0/24 via {router}")
     with Echo(far, 8080):
         wait_until(lambda: attempt(client, server, 8080, wait=2) == ANSWERED, what="the far host responds")
+
+
+@pytest.mark.gate
+def test_the_lan_reaches_containers_only_with_forward(lab: Lab) -> None:
+    (host,), neighbour = lab.cluster(1), lab.host()
+    db = host.container("db")
+    address = host.attach(db, "--hostname", "db")
+    neighbour.ip(f"route add {address.network} via {host.address}")
+    db.ip(f"route add default via {exposed_address(host, '--forward')}")
+    with Echo(db, 5432), Echo(neighbour, 80):
+        assert is_allowed(neighbour, address.ip, 5432)
+        exposed_address(host)
+        host.tulle("port", "add", "5432", "db")
+        for _ in range(2):
+            assert is_allowed(db, neighbour.address, 80)
+            assert is_allowed(neighbour, host.address, 5432)
+            assert attempt(neighbour, address.ip, 5432) != ANSWERED
+            host.stop()
+            host.relaunch()
 
 
 def test_addresses_that_cannot_be_exposed(pair: list[Host]) -> None:

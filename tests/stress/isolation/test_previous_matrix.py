@@ -20,7 +20,18 @@ pytestmark = [pytest.mark.long, pytest.mark.netns, pytest.mark.timeout(1800)]
 ROOT = Path(__file__).parents[3]
 
 
-SECURITY_FIXES: dict[str, Callable[[Connection], bool]] = {}
+def _is_forwarded_by_exposed_host(connection: Connection) -> bool:
+    """Other machines routed the address range through an exposed host."""
+    return connection.client in ("lan", "vm", "vpn-client") and connection.server in (
+        "guest",
+        "loner",
+        "mixed",
+    )
+
+
+SECURITY_FIXES: dict[str, Callable[[Connection], bool]] = {
+    "`daemon expose` opened the shared network to the LAN": _is_forwarded_by_exposed_host,
+}
 """The connections that have ended on purpose, by their words in CHANGELOG.md. Empty it after a release."""
 
 

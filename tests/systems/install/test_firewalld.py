@@ -85,7 +85,7 @@ def test_it_works_as_installed_and_respects_restrictions(
         all_works()
         machine.sh(STRICT.format("no"))
 
-        machine.sh("tulle daemon expose")
+        machine.sh("tulle daemon expose --forward")
         box = machine.sh("tulle dns lookup box").stdout.split()[0]
         client.ip(f"route add {box} via {machine.address}")
         remedy = re.findall("`(.+?)`", wait_until(lambda: provoked(Code.FORWARDING_BLOCKED, report())))

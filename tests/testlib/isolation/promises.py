@@ -107,11 +107,8 @@ def _at_container(client: Place, server: Place, arrival: Arrival, places: Mappin
         return ""
     if server.networks == {"podman"} and client.kind is not Kind.INTERNAL:
         return ""  # unlike Docker's, Podman's own rules do not isolate its bridge
-    if "tulle" in server.networks:
-        if client.kind is Kind.HOST:
-            return ""
-        if client.kind is Kind.MACHINE and any(place.is_exposed for place in places.values()):
-            return ""
+    if "tulle" in server.networks and client.kind is Kind.HOST:
+        return ""
     return "networks are isolated"
 
 

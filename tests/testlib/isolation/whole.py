@@ -35,7 +35,6 @@ WITH_DAEMONS: list[Path] = [
 EXPOSED: list[Path] = [
     *WITH_DAEMONS,
     *(("loner", server, SERVICE) for server in ("h3", "lan")),
-    *((client, "loner", SERVICE) for client in ("lan", "vpn-client")),
 ]
 
 

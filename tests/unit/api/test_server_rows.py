@@ -75,7 +75,7 @@ TEXT_ROWS: list[tuple[str, str, tuple[Any, ...] | None, int, str]] = [
     (
         "POST",
         "/expose/10.2.1.9/24?skipNAT=true",
-        ("expose", ExposeRequest((ManualAddress(IPv4Interface("10.2.1.9/24")),), None, True)),
+        ("expose", ExposeRequest((ManualAddress(IPv4Interface("10.2.1.9/24")),), None, True, True)),
         204,
         "",
     ),

@@ -12,6 +12,7 @@ from tulle.api.client import Client, Refused
 from tulle.api.validation import parse_extra_host
 from tulle.cli.commands.network_option import NETWORK_NAME, api_name
 from tulle.cli.completion import complete_containers, complete_networks
+from tulle.cli.program_name import WEAVE
 from tulle.cli.progress import explain_delay
 from tulle.cli.session import (
     CheckedText,
@@ -107,6 +108,7 @@ def detach(session: Session, words: tuple[str, ...], network: str | None, as_jso
 @click.command(epilog=ADDRESS_HELP)
 @click.option("-h", "--hostname", metavar="NAME", type=NAME, help="DNS name of this host.")
 @click.option("--without-masquerade", is_flag=True, help="Keep the source addresses of forwarded packets.")
+@click.option("--forward", is_flag=True, help="Let other machines reach the containers through this host.")
 @click.argument("addresses", nargs=-1, type=ADDRESS, metavar="[ADDRESS...]")
 @json_option()
 @pass_session
@@ -114,11 +116,14 @@ def expose(
     session: Session,
     hostname: str | None,
     without_masquerade: bool,
+    forward: bool,
     addresses: tuple[str, ...],
     as_json: bool,
 ) -> None:
     """Give this host an address on the shared network, and print it. It lasts until `daemon hide`."""
     body: dict[str, Any] = {"addresses": addresses, "without_masquerade": without_masquerade}
+    if forward or session.personality is WEAVE:  # Weave Net's `expose` always forwards
+        body["forward"] = True
     if hostname is not None:
         body["hostname"] = hostname
     _add_addresses(session.client, "expose", body, as_json)

@@ -130,7 +130,7 @@ class Pods:
             if self._pool() != subnet:  # during a migration; otherwise ``expose`` allocates the address
                 chosen = await self._choose_address()
                 await core.addresses.claim(EXPOSED_HOST, IPv4Interface((chosen, subnet.prefixlen)))
-        own = await core.exposures.expose(ExposeRequest())
+        own = await core.exposures.expose(ExposeRequest(forward=True))
         if core.options.has_ipv6 and interfaces.uses_ipv6(core.options.mtu):
             ipv6 = [Address(core.options.bridge, interface_with_prefix(address)) for address in own]
             await asyncio.to_thread(restore, ipv6)

@@ -1,7 +1,7 @@
 """Connects the host itself to the container network: addresses on the bridge, and masquerading.
 
 The state is in the kernel only: exposed addresses are those on the bridge except the DNS server's, and their
-label says whether masquerading is off.
+label says whether masquerading and forwarding are off.
 """
 
 import asyncio
@@ -21,7 +21,8 @@ from tulle.host.netlink.arp import Announcer, find_user
 from tulle.host.netlink.requests import KernelRefused, Rtnl
 from tulle.host.reconcile.objects import Address, KernelObject, Sysctl, restore
 
-_NO_MASQUERADE = ":nm"  # the suffix of such an address's label
+_SUFFIXES = {(True, True): "", (False, True): ":nm", (True, False): ":nf", (False, False): ":nmf"}
+"""The suffix of an address's label, by ``masquerade`` and ``forward``."""
 _MAX_LABEL_LENGTH = 15
 
 
@@ -92,13 +93,14 @@ class Exposure:
             if sorted([*wanted, *others]) != sorted(self._listed):
                 await self._set_listed([*wanted, *others])
 
-    async def expose(self, address: IPv4Interface, masquerade: bool = True) -> None:
-        """Add an address, or change its ``masquerade``, and turn forwarding on. Raises UserError."""
-        new, stale = Exposed(address, masquerade), Exposed(address, not masquerade)
+    async def expose(self, address: IPv4Interface, masquerade: bool = True, forward: bool = True) -> None:
+        """Add an address, or change its settings, and turn the kernel's forwarding on. Raises UserError."""
+        new = Exposed(address, masquerade, forward)
         async with self._lock:
-            await asyncio.to_thread(_add, self._bridge, new, stale in self._listed)
+            stale = {known for known in self._listed if known.address == address and known != new}
+            await asyncio.to_thread(_add, self._bridge, new, bool(stale))
             self._added_by_others.discard(address)
-            await self._set_listed({new, *self._listed} - {stale})
+            await self._set_listed({new, *self._listed} - stale)
         if self._announcer is not None:
             self._announcer.announce([address.ip], self._bridge.mac)
 
@@ -131,8 +133,9 @@ class Exposure:
 def _exposed(bridge: Bridge) -> list[Exposed]:
     with Rtnl() as rtnl:
         responses = rtnl.dump(netlink.list_addresses(bridge.index))
+    settings = {_label(bridge, *each): each for each in _SUFFIXES}
     return sorted(
-        Exposed(response.ipv4, response.label != _label(bridge, False))
+        Exposed(response.ipv4, *settings.get(response.label, (True, True)))
         for response in responses
         if response.scope == netlink.SCOPE_GLOBAL
     )
@@ -151,7 +154,7 @@ def _describe(bridge: Bridge, exposed: Exposed) -> list[KernelObject]:
     """An address, and the setting that keeps it when the primary address of its subnet is removed."""
     return [
         Sysctl(f"ipv4/conf/{bridge.name}/promote_secondaries", "1"),
-        Address(bridge.name, exposed.address, label=_label(bridge, exposed.masquerade)),
+        Address(bridge.name, exposed.address, label=_label(bridge, exposed.masquerade, exposed.forward)),
     ]
 
 
@@ -169,7 +172,6 @@ def _refused(bridge: Bridge, error: KernelRefused) -> UserError:
     )
 
 
-def _label(bridge: Bridge, masquerade: bool) -> str:
-    if masquerade:
-        return bridge.name
-    return bridge.name[: _MAX_LABEL_LENGTH - len(_NO_MASQUERADE)] + _NO_MASQUERADE
+def _label(bridge: Bridge, masquerade: bool, forward: bool) -> str:
+    suffix = _SUFFIXES[masquerade, forward]
+    return bridge.name[: _MAX_LABEL_LENGTH - len(suffix)] + suffix

@@ -322,7 +322,11 @@ class Firewall:
             *self._blocked_traffic,
             *self._allowlist_problems,
             *(self._firewalld.blocked_host_services(bridge) if is_gateway else ()),
-            *(self._firewalld.blocked_forwarding(bridge) if self._wanted.exposed else ()),
+            *(
+                self._firewalld.blocked_forwarding(bridge)
+                if any(each.forward for each in self._wanted.exposed)
+                else ()
+            ),
         ]
 
     async def count(self) -> outcome.Counts:

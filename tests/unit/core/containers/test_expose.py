@@ -27,13 +27,13 @@ class Bridge:
         self.firewall = asyncio.Event()
         self.firewall.set()
         self.stuck = False
-        self.masquerades: dict[IPv4Interface, bool] = {}
+        self.settings: dict[IPv4Interface, tuple[bool, bool]] = {}
 
     async def exposed(self) -> list[Exposed]:
-        return [Exposed(one, self.masquerades[one]) for one in self.there]
+        return [Exposed(one, *self.settings[one]) for one in self.there]
 
-    async def expose(self, address: IPv4Interface, masquerade: bool) -> None:
-        self.masquerades[address] = masquerade
+    async def expose(self, address: IPv4Interface, masquerade: bool, forward: bool) -> None:
+        self.settings[address] = masquerade, forward
         if address not in self.there:
             self.there.append(address)
         await self.firewall.wait()
@@ -175,7 +175,9 @@ async def test_any_concurrent_requests_stay_consistent(monkeypatch: pytest.Monke
 async def test_the_choice_without_masquerade_stays(monkeypatch: pytest.MonkeyPatch) -> None:
     """When a container needs the host's address, and when that must be replaced."""
     rig = Rig(monkeypatch)
-    (first,) = await rig.exposures.expose(ExposeRequest(hostname="host", without_masquerade=True))
+    (first,) = await rig.exposures.expose(
+        ExposeRequest(hostname="host", without_masquerade=True, forward=True)
+    )
     assert await rig.exposures.expose(ExposeRequest(), keep_masquerade=True) == [first]
     assert await rig.bridge.exposed() == [Exposed(first, masquerade=False)]
     (second,) = await rig.exposures.replace(first.ip)
