@@ -129,6 +129,17 @@ def test_a_list_only_for_ipv6_holds(host: Namespace, boxes: Boxes, problems: Pro
     assert "egress from" in host.run("nft", "list", "ruleset").stdout
 
 
+def test_an_inbound_rule_is_no_list_for_ipv6(host: Namespace, problems: Problems) -> None:
+    """Docker accepts the egress of its bridge only over IPv4."""
+    host.ip("link add docker0 up type bridge")
+    as_ufw = "-P FORWARD DROP", "-A FORWARD -p tcp --dport 80 -j ACCEPT"
+    script = iptables(*as_ufw, "-A FORWARD -i docker0 -j ACCEPT"), iptables(*as_ufw, program="ip6tables-nft")
+    assert problems("; ".join(script)) == []
+    rules = host.run("ip6tables-nft", "-S", "FORWARD").stdout
+    assert "routed from" in rules
+    assert "egress from" not in host.run("nft", "list", "ruleset").stdout, "the mark of listed egress"
+
+
 @pytest.mark.parametrize(
     ("hook", "rules"),
     [
