@@ -285,16 +285,6 @@ class Code(Enum):
         "Join again with the current password or a join token. A revoked host needs `tulle cluster leave"
         " --force` first.",
     )
-    NOT_SET_UP = (
-        Severity.INFO,
-        "Before its upgrade, the daemon was started without credentials, so it is unauthenticated.",
-        "Run `tulle cluster encrypt` or `tulle join`, or confirm it with `tulle set --unauthenticated`.",
-    )
-    OPEN_TO_ANYBODY = (
-        Severity.WARNING,
-        "A host that was never set up has a public address or a public peer, and admits any machine.",
-        "Run `tulle cluster encrypt` if you know all hosts in `tulle host ls`, or `tulle cluster leave`.",
-    )
     NOT_JOINED = (
         Severity.ERROR,
         "This host has a password or join token, but has not reached its cluster.",

@@ -76,15 +76,6 @@ def test_an_unauthenticated_cluster_with_the_default_ipv6(lab: Lab) -> None:
         assert not host.report()["Router"]["Encryption"]
 
 
-def test_a_cluster_whose_first_host_is_not_set_up(lab: Lab) -> None:
-    """``test_not_set_up.py`` checks its firewall."""
-    cluster = OldCluster(lab)
-    cluster.upgrade()
-    cluster.hosts[0].tulle("cluster", "encrypt", "--yes")
-    cluster.wait_for_mesh()
-    assert all(host.report()["Router"]["Encryption"] for host in cluster.hosts)
-
-
 @pytest.mark.parametrize("password", ["${CLUSTER_PASSWORD}", "$(cat /etc/secret)"])
 def test_a_password_that_is_a_reference_keeps_its_bytes(lab: Lab, password: str) -> None:
     cluster = OldCluster(lab, "--password", password)

@@ -1,7 +1,6 @@
 """What tulle's tables open, with unusual settings and after a change that the kernel has refused."""
 
 import errno
-from dataclasses import replace
 from ipaddress import IPv4Address, IPv4Network
 from unittest.mock import patch
 
@@ -30,13 +29,12 @@ pytestmark = pytest.mark.slow
 
 
 @pytest.mark.gate
-@pytest.mark.parametrize("private_only", [False, True])
 def test_the_usual_port_of_the_api_stays_behind_a_default_deny(
-    host: Namespace, run: Run, boxes: Boxes, private_only: bool
+    host: Namespace, run: Run, boxes: Boxes
 ) -> None:
     """VXLAN has the same number, 6784, over UDP."""
     host.run("iptables-nft", "-P", "INPUT", "DROP")
-    firewall = Firewall(replace(CONFIG, private_only=True) if private_only else CONFIG)
+    firewall = Firewall(CONFIG)
 
     async def start() -> None:
         await firewall.start()

@@ -2,19 +2,15 @@
 
 import json
 from collections.abc import Iterator
-from functools import partial
 from itertools import count
 from pathlib import Path
 from typing import Any
 
 import pytest
 
-from e2e.public_hosts import OTHER_PUBLIC, PUBLIC, reaches
 from lab import Lab, wait_until
 from lab.debian import Debian
 from lab.mode import PASSWORD
-from testlib.advice import followed
-from tulle.problems import Code
 
 pytestmark = pytest.mark.timeout(1800)
 
@@ -36,7 +32,7 @@ NOT_SET_UP = """tulle init --unauthenticated; systemctl stop tulle; echo >/etc/d
 /usr/lib/tulle/bin/python3 -I -c "from tulle.host.state.store import Store
 from tulle.features.membership.setup import NOT_SET_UP
 Store('/var/lib/tulle/tulle.db').commit([NOT_SET_UP])"
-systemctl start tulle"""
+"""
 """Gives a host the state that it has after `systemctl enable --now tulle` with 0.15."""
 SIGNALS = pytest.mark.parametrize("signal", ["HUP", "KILL"])
 
@@ -89,31 +85,16 @@ def test_the_choice_of_an_unauthenticated_cluster_ends_with_that_cluster(machine
         assert not succeeds(machine, command)
 
 
-def test_the_remedies_work_on_a_host_that_is_not_set_up(lab: Lab, machine: Debian) -> None:
-    current = partial(report, machine)
-    machine.sh(f"{NOT_SET_UP}; systemctl disable tulle")
-    with followed(Code.SERVICE_DISABLED, current) as advice:
-        advice.run(machine.sh, "tulle up")
-    assert "`tulle cluster encrypt" in machine.sh("tulle logs").stdout
-    with followed(Code.NOT_SET_UP, current) as advice:
-        advice.run(lambda command: machine.sh(f"{command} --yes"), "tulle cluster encrypt")
-    assert current()["Router"]["Encryption"]
+def test_the_remedies_work_on_a_host_that_is_not_set_up(machine: Debian) -> None:
+    machine.sh(NOT_SET_UP)
+    assert not succeeds(machine, "systemctl start tulle")
+    assert "`tulle set --unauthenticated` and `tulle up`" in machine.sh("tulle logs").stdout
+    machine.sh("tulle set --unauthenticated && tulle up && tulle cluster encrypt --yes")
+    assert report(machine)["Router"]["Encryption"]
 
-    start_again = f"tulle cluster leave --force; echo >/etc/default/tulle; {NOT_SET_UP}"
-    machine.sh(start_again)
-    (other,) = lab.cluster(1)
-    machine.sh(other.tulle("host", "invite"))
-    assert len(current()["Hosts"]) == 2
-    other.stop()
-
-    machine.sh(f"{start_again}; ip netns add web; tulle container attach netns:web")
-    machine.sh("ip address add 192.88.99.1/32 dev eth0")
-    with followed(Code.OPEN_TO_ANYBODY, current) as advice:
-        advice.run(lambda command: machine.sh(f"{command} --yes"), "tulle cluster encrypt")
-    assert (current()["Router"]["Encryption"], len(current()["Containers"])) == (True, 1)
-
-    machine.sh(f"{start_again}; tulle set --unauthenticated")
-    assert "not set up" not in machine.sh("tulle status").stdout
+    machine.sh(f"tulle cluster leave --force; echo >/etc/default/tulle; {NOT_SET_UP}")
+    machine.sh("tulle cluster leave --force && tulle init")
+    assert report(machine)["Router"]["Encryption"]
 
 
 @pytest.mark.parametrize("by_api", [False, True])
@@ -220,22 +201,3 @@ def test_an_interrupted_move_ends_in_the_other_cluster(
     wait_until(lambda: succeeds(machine, "tulle logs | grep 'is in the cluster of'"), 90, "the move ends")
     assert runs_after_boot(machine)
     wait_until(lambda: len(report(machine)["Router"]["Peers"]) == 2, 90, "it connects again")
-
-
-def test_firewalld_opens_to_private_addresses_until_encrypted(
-    lab: Lab, debian_packages: tuple[Path, Path]
-) -> None:
-    machine, other = Debian(lab, "trixie", packages=["firewalld", "dbus"]), lab.host()
-    wait_until(lambda: succeeds(machine, "firewall-cmd --state"), 120, "firewalld runs")
-    other.ip(f"address add {OTHER_PUBLIC}/24 dev eth0")
-    machine.sh(f"ip address add {PUBLIC}/24 dev eth0; dpkg --install {machine.put(debian_packages[0])}")
-    machine.sh(NOT_SET_UP)
-    wait_until(lambda: reaches(other, machine.address), 120, "the port is open to private addresses")
-    machine.sh("systemctl restart tulle")  # it must recognize its own rules
-    assert reaches(other, machine.address)
-    assert not reaches(other, PUBLIC)
-    this_run = "journalctl _SYSTEMD_INVOCATION_ID=$(systemctl show --value --property=InvocationID tulle)"
-    assert "removeRichRule" not in machine.sh(this_run).stdout
-    machine.sh("tulle cluster encrypt --yes")
-    wait_until(lambda: reaches(other, PUBLIC), 120, "the port is open")
-    assert "source" not in machine.sh("firewall-cmd --list-rich-rules").stdout

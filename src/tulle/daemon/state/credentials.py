@@ -12,6 +12,7 @@ from tulle.errors import NoCredentials, UserError
 from tulle.features.membership.encryption_record import IN_STATE
 from tulle.features.membership.joining import destination_of
 from tulle.features.membership.members import FILE as PASSWORD_FILE
+from tulle.features.membership.setup import NOT_SET_UP
 from tulle.host.state import safeguards
 from tulle.host.state.store import Record
 from tulle.membership.records import was_encrypted
@@ -21,6 +22,11 @@ _HOST_IS_NEW = (
     "this host is in no cluster yet, and has no password or join token: `tulle init` starts a cluster, and"
     " `tulle host invite` on a host of an existing cluster prints the command that joins it. Without these"
     " commands, give the daemon --password-file or --invitation. To admit any machine, add --unauthenticated"
+)
+_NOT_SET_UP = (
+    "an earlier version has started this host without credentials, so any machine could join it. To keep its"
+    " cluster, run `tulle set --unauthenticated` and `tulle up`, and then `tulle cluster encrypt`. To start"
+    " anew, run `tulle cluster leave --force`, and then `tulle init` or `tulle join`"
 )
 _PLUGIN_IS_NEW = (
     "the plugin has no password: give it one with `docker plugin set tulle TULLE_PASSWORD=...`. To admit any"
@@ -65,12 +71,13 @@ def credentials(options: LaunchOptions, records: Sequence[Record]) -> Credential
 
 
 def require_credentials(options: LaunchOptions, records: Sequence[Record] = ()) -> None:
-    """Raise NoCredentials if a new host would admit any machine, and its user has not chosen that.
+    """Raise NoCredentials if this host would admit any machine, and its user has not chosen that.
 
     Also raises what ``credentials`` raises.
     """
     if credentials(options, records) is None and not options.unauthenticated:
-        raise NoCredentials(_PLUGIN_IS_NEW if options.plugin_v2 else _HOST_IS_NEW)
+        for_host = _NOT_SET_UP if NOT_SET_UP in records else _HOST_IS_NEW
+        raise NoCredentials(_PLUGIN_IS_NEW if options.plugin_v2 else for_host)
 
 
 def _was_replaced(password: bytes, options: LaunchOptions, records: Sequence[Record]) -> bool:

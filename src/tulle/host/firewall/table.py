@@ -248,12 +248,6 @@ class Firewall:
                 self._docker_ports, self._last_clean = docker_ports, None
                 await self._load()
 
-    async def open_to_public(self) -> None:
-        """The host was set up: open the mesh ports in other firewalls to public addresses too."""
-        async with self._lock:
-            self.config, self._last_clean = replace(self.config, private_only=False), None
-            await self._load()
-
     async def _change_wanted(self, **changes: Any) -> None:
         async with self._lock:
             before, self._wanted = self._wanted, replace(self._wanted, **changes)

@@ -115,8 +115,7 @@ class Allowlists:
         self._uplinks = {4: self._uplink, 6: route_to(ip_address(UNLISTED[6]))[0]}
         if self._uplinks[6] == ANY_UPLINK:  # no IPv6 route yet
             self._uplinks[6] = self._uplink
-        # In firewalld, tulle's own rules for a host that is not set up look like a list.
-        self.mesh_port = "" if config.private_only else next(self._lists_of_sources(), "")
+        self.mesh_port = next(self._lists_of_sources(), "")
         self._egress = [] if config.has_pods else self._lists_of_destinations(4)
         # iptables has a table for each IP version, and a list for IPv4 must not leave IPv6 open.
         self.egress = frozenset(

@@ -19,7 +19,7 @@ from tulle.host.firewall.foreign.protected_tables import (
     interfaces_of,
     ports_of_chain,
 )
-from tulle.host.firewall.ruleset import PRIVATE_SUBNETS, FirewallConfig
+from tulle.host.firewall.ruleset import FirewallConfig
 from tulle.host.nftables.nfnetlink import FAMILIES
 
 TABLE = FAMILIES["inet"], "firewalld"
@@ -85,7 +85,7 @@ def plan(settings: Settings, table: ProtectedTable, config: FirewallConfig) -> P
     restriction = _restriction(settings, config)
     if any(_is_for_tulle(rule, config) for rule in rules):
         restriction = "firewalld has rules for only some of tulle's ports"
-    accepts = [f"{OWN_RULE}{source}{_accept(*port)}" for source in _sources(config) for port in closed]
+    accepts = [f"{OWN_RULE}{_accept(*port)}" for port in closed]
     wanted = [] if restriction else [(settings.default, rule) for rule in accepts]
     actual = own_rules(settings)
     changes += [Change("addRichRule", *rule) for rule in wanted if rule not in actual]
@@ -96,13 +96,6 @@ def plan(settings: Settings, table: ProtectedTable, config: FirewallConfig) -> P
 
 def _ports(config: FirewallConfig) -> list[tuple[int, str]]:
     return [(config.port, "tcp"), (config.port, "udp"), (config.port + 1, "udp")]
-
-
-def _sources(config: FirewallConfig) -> list[str]:
-    """The part of each rich rule between its priority and its port."""
-    if not config.private_only:
-        return [""]
-    return [f'family="ipv{subnet.version}" source address="{subnet}" ' for subnet in PRIVATE_SUBNETS]
 
 
 def _accept(port: int, protocol: str) -> str:
