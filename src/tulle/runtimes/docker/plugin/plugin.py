@@ -327,6 +327,8 @@ class Plugin:
 
     async def _read_containers(self) -> None:
         """Advertise the needed networks, and free the chosen addresses of containers that no longer exist."""
+        if self._isolated is not None:
+            await self._isolated.wait_for_new_networks()
         idle = set(self._ipam.idle)  # a copy: the list of containers says nothing about later releases
         if self._isolated and self._isolated.networks.channel.live and self._has_reconciled.is_set():
             containers = await self._isolated.lifecycle.read_needs()

@@ -44,8 +44,6 @@ class CopyPlanner:
         self._copies, self._merger = copies, merger
         self.pinned: set[str] = set()
         """The Docker IDs of the pinned copies, as of the last plan."""
-        self.postponed: set[str] = set()
-        """The Docker IDs of new networks, which ``follow_creation`` is about to replace."""
         self._orphaned_before: set[str] = set()
         """The Docker IDs of the copies whose cluster network was already removed at the previous plan."""
         self._unstarted = GracePeriod(START_TIME)  # how long each container has been in the state "created"
@@ -105,7 +103,7 @@ class CopyPlanner:
         return Copy(record.ident, network.id, network.name, state)
 
     def _can_change_ipam(self, record: NetworkRecord, listed: ListedNetwork, network: Network) -> bool:
-        if record.own_ipam or record.ident in self.postponed or keeps_dockers_ipam(listed, network):
+        if record.own_ipam or keeps_dockers_ipam(listed, network):
             return False
         return not self._networks.used(network.id)
 

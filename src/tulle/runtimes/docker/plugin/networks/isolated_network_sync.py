@@ -112,7 +112,9 @@ class IsolatedNetworkSync(NetworkSync):
         self._listed: Mapping[str, ListedNetwork] = {}
         """The networks of the engine when it was last synchronized."""
         self._subnet_shortage: list[Problem] = []
-        self._synchronizing = asyncio.Lock()
+        self._synchronizing = asyncio.Condition()
+        self._postponed: dict[str, bool] = {}
+        """The new networks that wait for their first container, by Docker ID. False: being removed."""
         self._delay = CreationDelay()
         self._is_stopping = False
         self._user_creations: set[str] = set()
@@ -162,13 +164,20 @@ class IsolatedNetworkSync(NetworkSync):
             network = self.networks.channel.live.get(record.network_id) if record is not None else None
             if network is None or keeps_dockers_ipam(listed, network):
                 return
-            self._planner.postponed.add(ident)
-            delay.callback(self._planner.postponed.discard, ident)
+            self._postponed[ident] = True
             await self._delay.wait_for_container(FIRST_CONTAINER_TIMEOUT)
             async with self._synchronizing:
-                is_unused = self._records.find(ident) is not None and ident not in self._records.joined
-                if is_unused and not self._is_stopping:
+                exists = self._postponed.pop(ident) and self._records.find(ident) is not None
+                self._synchronizing.notify_all()
+                if exists and ident not in self._records.joined and not self._is_stopping:
                     await self._replace_new(listed, network)
+
+    async def wait_for_new_networks(self) -> None:
+        """Call this before listing containers in the background. Docker reads their images for that list,
+        which looks like a first container, and would start a replacement during the user's next command."""
+        if self._postponed:
+            async with self._synchronizing:
+                await self._synchronizing.wait_for(lambda: not self._postponed)
 
     async def stop(self) -> None:
         """Finish a replacement, which needs the driver. Leave the postponed ones to the next daemon."""
@@ -237,6 +246,8 @@ class IsolatedNetworkSync(NetworkSync):
     async def removed(self, record: NetworkRecord) -> None:
         """A network was removed from this engine. Docker ignores the driver's errors (``deleteNetwork`` in
         moby 28's libnetwork/network.go), so they are only logged."""
+        if record.ident in self._postponed:
+            self._postponed[record.ident] = False
         if record.ident in self._copies.removing or self._is_leaving():
             return
         listed, creating = self._listed.get(record.ident), self._ipam.creating
@@ -265,6 +276,8 @@ class IsolatedNetworkSync(NetworkSync):
         if self._is_leaving():
             return False
         async with self._synchronizing:
+            # A list of containers would wait for a postponed replacement, which in turn needs this lock.
+            await self._synchronizing.wait_for(lambda: not self._postponed)
             # 1. Find out what each of the engine's networks is in the cluster.
             await self._restore_pruned_parts()
             listed_before = self._listed

@@ -58,8 +58,34 @@ async def test_a_new_network_stays_until_its_first_container(
     ident, resumed = engine.make("shop", SUBNET), asyncio.Event()
     creation = asyncio.create_task(engine.ours.follow_creation(ident, resumed.set))
     await resumed.wait()
-    await engine.synchronize()
+    assert ipam_drivers(engine) == ["default"]
     engine.known.joined.add(ident)
+    await creation
+    assert ipam_drivers(engine) == ["default"]
+
+
+async def test_nothing_lists_containers_while_a_new_network_waits(
+    engine: FakeEngine, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(isolated_network_sync, "FIRST_CONTAINER_TIMEOUT", 0.1)
+    for name, wait in (("shop", engine.synchronize), ("blog", engine.ours.wait_for_new_networks)):
+        ident, resumed = engine.make(name, f"172.{18 + len(engine.there)}.0.0/16"), asyncio.Event()
+        creation = asyncio.create_task(engine.ours.follow_creation(ident, resumed.set))
+        await resumed.wait()
+        await wait()
+        assert set(ipam_drivers(engine)) == {"tulle"}
+        await creation
+
+
+async def test_a_new_network_that_a_user_is_removing_is_not_replaced(
+    engine: FakeEngine, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A second removal would wait for the user's, whose list of containers waits for the replacement."""
+    monkeypatch.setattr(isolated_network_sync, "FIRST_CONTAINER_TIMEOUT", 0.1)
+    ident, resumed = engine.make("shop", SUBNET), asyncio.Event()
+    creation = asyncio.create_task(engine.ours.follow_creation(ident, resumed.set))
+    await resumed.wait()
+    await engine.ours.removed(engine.known.get(ident))
     await creation
     assert ipam_drivers(engine) == ["default"]
 
