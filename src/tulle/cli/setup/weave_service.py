@@ -8,6 +8,7 @@ set`` stay, unless a flag replaces them.
 
 import os
 from collections.abc import Mapping
+from pathlib import Path
 from typing import Any
 
 from tulle.cli.flags import FLAGS
@@ -22,6 +23,7 @@ from tulle.cli.service.service_options import (
     launched_fields,
     normalized,
 )
+from tulle.cli.service.settings_file import SETTINGS
 from tulle.cli.service.stored_state import stored_records
 from tulle.cli.session import Session, inform, note
 from tulle.cli.setup.running_cluster import require_same_cluster
@@ -29,6 +31,8 @@ from tulle.config.lists import split_list
 from tulle.config.options import LaunchOptions, is_same
 from tulle.config.weave_names import WEAVE_NAMES
 from tulle.daemon.state.identity import saved_bridge
+from tulle.errors import UserError
+from tulle.host.system.paths import path_exists
 
 _FIELDS = {"peers", *(flag.field for flag in FLAGS)}
 _PATHS = ("resolv_conf", "tlscacert", "tlscert", "tlskey")
@@ -53,7 +57,12 @@ def launch_service(session: Session, flags: Mapping[str, Any], options: LaunchOp
         wanted["insecure_listeners"] = "1"
     if is_running and "password" in wanted and wanted["password"] != stored.get("password"):
         require_same_cluster(session, {}, password=options.password)
-        del wanted["password"]  # the daemon has it from `tulle join`
+        if "password" in stored and not path_exists(Path(session.state_dir, "password")):
+            raise UserError(
+                f"this host is in a cluster with another password, which is in {SETTINGS}; launch with that"
+                " password, or run `weave reset` first to leave the cluster"
+            )
+        del wanted["password"]  # the daemon has it in its password file
     changes = _changes(stored, launched_fields(before), wanted)
     if not is_running:
         changes = {**_first_settings(session, stored), **changes}
