@@ -19,7 +19,7 @@ from tulle.errors import UserError
 from tulle.host.containers.local_data import has_files
 from tulle.host.system.paths import path_exists
 from tulle.resources.containers.compose_spec import Member, MountedData, MountSpec
-from tulle.resources.containers.data_stores import is_scratch
+from tulle.resources.containers.data_stores import is_data_directory, is_data_store, is_scratch
 from tulle.resources.containers.host_label import is_listed
 from tulle.resources.containers.record import Storage
 from tulle.resources.labels import HOSTS, PROJECT, REPLICATED, SERVICE
@@ -54,6 +54,7 @@ class _Mount(msgspec.Struct, frozen=True, rename="pascal"):
 class _Config(msgspec.Struct, frozen=True, rename="pascal"):
     image: str
     labels: dict[str, str] | None = None
+    exposed_ports: dict[str, object] | None = None
 
 
 class Container(msgspec.Struct, frozen=True, rename="pascal"):
@@ -95,6 +96,7 @@ def survey_source(project: str, members: Sequence[Member]) -> Source:
                 f"{member.service} has the label {REPLICATED}, so each host has its own data; start it on the"
                 f" target with `tulle project up {member.service}` instead"
             )
+        _require_data_mount(member.service, containers[member.id])
     location = _location_of(containers[members[0].id])
     if not os.path.isdir(location.directory):
         raise UserError(
@@ -134,6 +136,18 @@ def survey_source(project: str, members: Sequence[Member]) -> Source:
         ],
         inputs=sorted(inputs.difference(volumes)),
     )
+
+
+def _require_data_mount(service: str, container: Container) -> None:
+    """A data store with a mount only for its logs or settings would lose its data with its container."""
+    numbers = (port.partition("/")[0] for port in container.config.exposed_ports or ())
+    if is_data_store(container.config.image, map(int, filter(str.isdecimal, numbers))) and not any(
+        mount.writable and is_data_directory(mount.destination) for mount in container.mounts
+    ):
+        raise UserError(
+            f"{service} has no volume at a data directory such as /data or /var/lib/NAME, so its data may be"
+            " only in its container; back it up, give it a named volume there, and restore its data first"
+        )
 
 
 def _item(service: str, mount: MountedData, location: Location) -> Item | None:

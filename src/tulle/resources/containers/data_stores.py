@@ -17,6 +17,10 @@ _DATA_STORES = {
 """A part of the image's name for each port. Both must match: PgBouncer has only the port of PostgreSQL, and
 an exporter only its name."""
 _SCRATCH = re.compile(r"/tmp|(/var/log|/var/cache|/var/run|/run)(/.*)?|.*/(logs|cache|node_modules)")
+_DATA_DIRECTORY = re.compile(
+    r"(/var/lib|/bitnami)(/.*)?|.*/([^/]*[-_]|pg|es)?data([-_/].*)?|/db|/nats|/kafka"
+)
+"""The default data directories of the data stores' images, and names such as /pgdata."""
 
 
 def is_data_store(image: str, ports: Iterable[int]) -> bool:
@@ -28,3 +32,8 @@ def is_data_store(image: str, ports: Iterable[int]) -> bool:
 def is_scratch(target: str) -> bool:
     """Whether a path in a container is for logs, caches or sockets, which each replica has for itself."""
     return bool(_SCRATCH.fullmatch(target.rstrip("/")))
+
+
+def is_data_directory(target: str) -> bool:
+    """Whether a path in a data store's container is for its data, and not for settings, logs or backups."""
+    return bool(_DATA_DIRECTORY.fullmatch(target.rstrip("/")))

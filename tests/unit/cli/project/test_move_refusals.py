@@ -1,0 +1,143 @@
+"""The refusals of ``project move`` that protect data, with real directories and a scripted Docker."""
+
+import json
+import os
+import subprocess
+from collections.abc import Callable
+from pathlib import Path
+from unittest.mock import create_autospec
+
+import msgspec
+import pytest
+
+from tulle.api.client import Client
+from tulle.cli.project import docker
+from tulle.cli.project.move_host import MoveHost
+from tulle.cli.project.move_steps import Move
+from tulle.cli.project.remote import Side
+from tulle.errors import UserError
+from tulle.features.claims.subjects import mount_of
+from tulle.host.containers.local_data import DataMount
+from tulle.resources.containers.compose_spec import Group, Member, MountedData
+from tulle.resources.containers.observations import Access
+from tulle.resources.labels import PROJECT
+
+
+class Shop:
+    """h1 runs the service db and owns it. h2 has the same Compose file."""
+
+    def __init__(self, root: Path) -> None:
+        self.root, self.image, self.port = root, "application", 80
+        self.mounts: list[DataMount] = []
+        self.data: list[MountedData] = []
+        self.on_stop: Callable[[], object] = lambda: None
+        for host in ("h1", "h2"):
+            (root / host).mkdir()
+
+    def mount(self, name: str, target: str, *, read_only: bool = False, volume: str = "") -> Path:
+        (path := self.root / "h1" / name).mkdir()
+        self.mounts.append(mount := DataMount(str(path), volume, target, is_read_only=read_only))
+        access = Access.READS if read_only else Access.WRITES
+        found = mount_of(mount, access, "db", str(path.parent))
+        self.data.append(MountedData.of(found.volume, found.source, access))
+        return path
+
+    def check(self) -> Move:
+        move = Move(
+            self._side("h1", [Member("id", "db", self.data)]), self._side("h2", []), "shop", "db", print
+        )
+        move.check(str(self.root / "h2"), "{}")
+        return move
+
+    def _side(self, host: str, members: list[Member]) -> Side:
+        group = Group(
+            peer=host,
+            host=host,
+            is_ephemeral=False,
+            connected=["h1", "h2"],
+            members=members,
+            owners={"db": "h1"},
+        )
+        client = create_autospec(Client, instance=True)
+        client.get.return_value = msgspec.json.encode(group)
+        client.post.side_effect = AssertionError("the claim has moved")
+        return Side(MoveHost(client, str(self.root / host)))
+
+    def docker(self, *words: str, **_options: object) -> subprocess.CompletedProcess[str]:
+        output = "GNU" if words[0] == "tar" else ""
+        match words[1:3]:
+            case "context", "inspect":
+                output = "unix:///docker.sock"
+            case "container", "inspect":
+                output = json.dumps([self._container()])
+            case "image", "inspect":
+                output = '[{"Id": "image"}]'
+            case "compose", "-p":
+                output = json.dumps({"name": "shop", "services": {"db": self._service()}})
+            case "stop", _:
+                self.on_stop()
+        return subprocess.CompletedProcess(words, 0, output, "")
+
+    def _container(self) -> dict[str, object]:
+        labels = {PROJECT: "shop", f"{PROJECT}.working_dir": str(self.root / "h1")}
+        return {
+            "Id": "id",
+            "Name": "/shop-db-1",
+            "Image": "image",
+            "State": {"Running": True, "StartedAt": "2027-01-01"},
+            "Config": {"Image": self.image, "Labels": labels, "ExposedPorts": {f"{self.port}/tcp": {}}},
+            "Mounts": [
+                {
+                    "Type": "volume" if each.volume else "bind",
+                    "Name": each.volume,
+                    "Source": each.path,
+                    "Destination": each.target,
+                    "RW": not each.is_read_only,
+                }
+                for each in self.mounts
+            ],
+        }
+
+    def _service(self) -> dict[str, object]:
+        volumes = [
+            {
+                "type": "bind",
+                "source": str(self.root / "h2" / Path(each.path).name),
+                "target": each.target,
+                "read_only": each.is_read_only,
+            }
+            for each in self.mounts
+            if not each.volume
+        ]
+        return {"image": self.image, "volumes": volumes}
+
+
+@pytest.fixture
+def shop(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Shop:
+    shop = Shop(tmp_path)
+    monkeypatch.setattr(docker, "run", shop.docker)
+    monkeypatch.setattr(docker, "compose_command", lambda: ("docker", "compose"))
+    monkeypatch.setattr("os.geteuid", lambda: 0)
+    monkeypatch.setattr("fcntl.flock", lambda descriptor, _operation: os.close(descriptor))
+    return shop
+
+
+@pytest.mark.parametrize(
+    ("image", "port", "other", "data"),
+    [
+        ("elasticsearch:9", 9200, "/usr/share/elasticsearch/logs", "/usr/share/elasticsearch/data"),
+        ("redis:8", 6379, "/usr/local/etc/redis", "/data"),
+        ("bitnami/postgresql", 5432, "/docker-entrypoint-initdb.d", "/bitnami/postgresql"),
+        ("mysql", 3306, "/var/log/mysql", "/var/lib/mysql"),
+    ],
+)
+def test_a_data_store_needs_a_mount_for_its_data(
+    shop: Shop, image: str, port: int, other: str, data: str
+) -> None:
+    shop.mount("other", other)
+    shop.check()
+    shop.image, shop.port = image, port
+    with pytest.raises(UserError, match="db has no volume at a data directory"):
+        shop.check()
+    shop.mount("data", data)
+    assert [item.directory for item in shop.check().leaving.items] == ["data", "other"]
