@@ -97,6 +97,7 @@ def survey_source(project: str, members: Sequence[Member]) -> Source:
                 f" target with `tulle project up {member.service}` instead"
             )
         _require_data_mount(member.service, containers[member.id])
+    check_anonymous_volumes(members)
     location = _location_of(containers[members[0].id])
     if not os.path.isdir(location.directory):
         raise UserError(
@@ -150,18 +151,25 @@ def _require_data_mount(service: str, container: Container) -> None:
         )
 
 
+def check_anonymous_volumes(members: Sequence[Member]) -> None:
+    """Only an empty one may stay behind, as that of a backup sidecar with the database's image."""
+    for member in members:
+        for mount in member.mounts:
+            is_anonymous = mount.is_written and mount.volume.storage is Storage.CONTAINER
+            if is_anonymous and (not mount.source or has_files(mount.source)):
+                raise UserError(
+                    f"{member.service} has data that is only in its container ({mount.volume.shown}); give it"
+                    " a named volume, and restore its data there first"
+                )
+
+
 def _item(service: str, mount: MountedData, location: Location) -> Item | None:
-    """None for an empty anonymous volume, as that of a backup sidecar with the database's image."""
+    """None for an anonymous volume, which is not copied."""
     volume = mount.volume
     if volume.storage is Storage.NAMED:
         return Item(volume=volume.key)
     if volume.storage is Storage.CONTAINER:
-        if mount.source and not has_files(mount.source):
-            return None
-        raise UserError(
-            f"{service} has data that is only in its container ({volume.shown}); give it a named volume, and"
-            " restore its data there first"
-        )
+        return None
     real = os.path.join(os.path.realpath(location.directory), volume.path)
     if volume.path in ("", ".") or os.path.realpath(mount.source) != real:
         raise UserError(

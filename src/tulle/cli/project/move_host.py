@@ -102,6 +102,10 @@ class MoveHost:
         for container in self.running():
             docker.run("docker", "stop", container)
 
+    def check_stopped(self) -> None:
+        """Redis may write its first snapshot only when it stops."""
+        move_checks.check_anonymous_volumes(self.group().members)
+
     def start_again(self, containers: list[str]) -> None:
         found = docker.inspect("container", containers, move_checks.Container)
         for container in sorted(found, key=lambda each: each.state.started_at):

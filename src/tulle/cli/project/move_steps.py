@@ -133,6 +133,7 @@ class Move:
         source.call(MoveHost.stop)
         if not (stamp := source.call(MoveHost.stamp)):
             return None
+        source.call(MoveHost.check_stopped)
         self._compare_files()
         for index, item in enumerate(self.leaving.items):
             target.receive(index, self._with_progress(item, source.send(index)))

@@ -141,3 +141,12 @@ def test_a_data_store_needs_a_mount_for_its_data(
         shop.check()
     shop.mount("data", data)
     assert [item.directory for item in shop.check().leaving.items] == ["data", "other"]
+
+
+def test_a_snapshot_that_the_stop_writes_to_an_anonymous_volume_is_not_left_behind(shop: Shop) -> None:
+    shop.image, shop.port = "redis:7", 6379
+    shop.on_stop = (shop.mount("anonymous", "/data", volume="a" * 64) / "dump.rdb").touch
+    move = shop.check()
+    with pytest.raises(UserError, match="db has data that is only in its container"):
+        move.run()
+    assert (move.has_moved, move.stopped) == (False, ["id"])  # so the command starts it again
