@@ -84,6 +84,17 @@ class _Image(msgspec.Struct, frozen=True, rename="pascal"):
 # -- the source ----------------------------------------------------------------------------------------------
 
 
+def check_ownership(members: Sequence[Member]) -> None:
+    """A service with its own data may also mount a stale copy of a volume that is in use on another host."""
+    for member in members:
+        for mount in member.mounts:
+            if mount.is_written and mount.is_foreign:
+                raise UserError(
+                    f"{member.service} writes to {mount.volume.shown}, but another host owns that data;"
+                    f" `tulle project ls` lists the owners. Remove that mount from {member.service} first"
+                )
+
+
 def survey_source(project: str, members: Sequence[Member]) -> Source:
     containers = {
         each.id: each for each in docker.inspect("container", [each.id for each in members], Container)

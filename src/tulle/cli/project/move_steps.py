@@ -73,6 +73,8 @@ class Move:
         self._claim_command = f"tulle project claim {project} {' '.join(self._claimed)}"
         self.has_moved = self._owners == {theirs.peer}
         """Whether the target has the claim, or may have it."""
+        if not self.has_moved:
+            move_checks.check_ownership(ours.members)
         self.set_aside: list[str] = []
         self.stopped: list[str] = []
         """The containers that this command has stopped."""

@@ -12,6 +12,7 @@ from tulle.features.services.directory import Directory
 from tulle.features.services.status import SingleServices
 from tulle.mesh.peername import format_name
 from tulle.resources.containers.compose_spec import Group, Member, MountedData, PlacementBody
+from tulle.resources.containers.observations import Mount
 from tulle.resources.containers.placement import Cluster, groups, place
 
 
@@ -56,13 +57,14 @@ class ServiceRoutes:
         services = {container.id: existing_service(container, self._inventory) for container in containers}
         tied = [{one.name for one in group} for group in groups(list(services.values()))]
         names = set[str]().union(*(group for group in tied if service in group))
+        owners = directory.owners(project)
+
+        def mounted(mount: Mount) -> MountedData:
+            is_foreign = any(claim.host != me.id for claim in owners.of_volume(mount.volume))
+            return MountedData.of(mount.volume, mount.source, mount.access, is_foreign)
+
         members = [
-            Member(
-                ident,
-                one.name,
-                [MountedData.of(each.volume, each.source, each.access) for each in one.mounts],
-                one.is_replicated,
-            )
+            Member(ident, one.name, list(map(mounted, one.mounts)), one.is_replicated)
             for ident, one in services.items()
             if one.name in names
         ]

@@ -46,16 +46,18 @@ class PlacementBody(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fi
 
 
 class MountedData(msgspec.Struct, frozen=True):
-    """Local data that a container mounts. ``source`` is its directory."""
+    """Local data that a container mounts. ``source`` is its directory. ``is_foreign``: another host
+    owns it."""
 
     volume: Volume
     source: str
     is_written: bool
     is_read_only: bool
+    is_foreign: bool = False
 
     @classmethod
-    def of(cls, volume: Volume, source: str, access: Access) -> MountedData:
-        return cls(volume, source, access is Access.WRITES, access is Access.READS)
+    def of(cls, volume: Volume, source: str, access: Access, is_foreign: bool = False) -> MountedData:
+        return cls(volume, source, access is Access.WRITES, access is Access.READS, is_foreign)
 
 
 class Member(msgspec.Struct, frozen=True):

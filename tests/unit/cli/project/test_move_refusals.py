@@ -150,3 +150,11 @@ def test_a_snapshot_that_the_stop_writes_to_an_anonymous_volume_is_not_left_behi
     with pytest.raises(UserError, match="db has data that is only in its container"):
         move.run()
     assert (move.has_moved, move.stopped) == (False, ["id"])  # so the command starts it again
+
+
+def test_a_stale_copy_does_not_replace_data_that_another_host_owns(shop: Shop) -> None:
+    shop.mount("jobs", "/jobs")
+    shop.mount("uploads", "/uploads")
+    shop.data[1] = msgspec.structs.replace(shop.data[1], is_foreign=True)
+    with pytest.raises(UserError, match=r"db writes to .*/uploads, but another host owns that data"):
+        shop.check()
