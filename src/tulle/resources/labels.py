@@ -45,8 +45,9 @@ class Labels(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     undecided label means that the container's labels could not be read at all.
 
     ``service`` is the name that all replicas share, ``project`` its Compose project; "" without one.
-    ``one_off``: the container was made by ``compose run``, or for a hook such as ``pre_start``. ``directory``
-    and ``files``: where its Compose project is. ``kamal_service``: the label ``service``, which Kamal sets.
+    ``one_off``: the container was made by ``compose run``, or for a hook such as ``pre_start``.
+    ``directory``, ``files`` and ``env_files``: where its Compose project is. ``kamal_service``: the label
+    ``service``, which Kamal sets.
     """
 
     own: Mapping[str, str] = {}
@@ -60,6 +61,7 @@ class Labels(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     directory: str = ""
     files: str = ""
     kamal_service: str = ""
+    env_files: str = ""
 
     @classmethod
     def unread(cls, merged: Mapping[str, str]) -> Labels:
@@ -103,7 +105,8 @@ class Labels(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     def with_directory(self, merged: Mapping[str, str]) -> Labels:
         """Add the project's directory, which the labels that 0.15 has stored lack."""
         directory, files = (merged.get(f"{PROJECT}.{key}", "") for key in ("working_dir", "config_files"))
-        return msgspec.structs.replace(self, directory=directory, files=files)
+        env_files = merged.get(f"{PROJECT}.environment_file", "")
+        return msgspec.structs.replace(self, directory=directory, files=files, env_files=env_files)
 
     def is_on(self, key: str) -> bool | None:
         """The value of an own label that is true or false; None if it is invalid."""

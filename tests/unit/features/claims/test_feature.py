@@ -75,6 +75,17 @@ async def test_the_first_command_starts_the_other_services_of_the_same_project_a
     assert first_command(await site.create(db)) == command
 
 
+async def test_the_first_command_keeps_the_env_files(site: Site, tmp_path: Path) -> None:
+    site.hear(DB)
+    compose, one, other = files = [tmp_path / name for name in ("shop.yaml", "one.env", "other.env")]
+    for file in files:
+        file.touch()
+    labels = {f"{PROJECT}.config_files": str(compose), f"{PROJECT}.environment_file": f"{one},{other}"}
+    command = first_command(await site.create(site.container("db", "data:/data", labels=labels)))
+    assert command.startswith("tulle project up")
+    assert command.endswith(f"-f {compose} --env-file {one} --env-file {other}")
+
+
 async def test_a_refusal_offers_only_what_is_safe_for_its_mount(site: Site) -> None:
     site.hear(DB)
     site.connected.remove(OTHER)
