@@ -3,12 +3,15 @@
 import random
 from collections.abc import Sequence
 from itertools import combinations
+from pathlib import Path
 
 import pytest
 
 from tulle.errors import UserError
+from tulle.features.services.compose_model import planned_service
 from tulle.mesh.peername import PeerName
 from tulle.resources.containers.claims import statement, with_volumes
+from tulle.resources.containers.compose_spec import MountSpec, PlacementBody, ServiceSpec
 from tulle.resources.containers.data_owners import DataOwners
 from tulle.resources.containers.observations import Access, LocalContainer, Mount
 from tulle.resources.containers.placement import Cluster, Plan, Rule, Service, groups, place
@@ -92,6 +95,30 @@ def test_files_without_a_claim_decide_only_if_one_host_has_them() -> None:
     (left_out,) = plan(H2, [DB], notices).services
     assert (left_out.hosts, left_out.rule) == ([], Rule.UNDECIDED)
     assert "h2 and h3 have files in its volumes; run `tulle project claim shop db`" in left_out.reason
+
+
+@pytest.mark.parametrize(
+    ("image", "target", "hosts", "has_files", "expected"),
+    [
+        ("postgres:17", "/var/lib/postgresql/data", [H2], True, ""),
+        ("postgres:17", "/var/lib/postgresql/data", [H2, H3], False, ""),
+        ("postgres:17", "/var/lib/postgresql/data", [H2], False, "h2"),
+        ("postgres:17", "/var/lib/postgresql/data", [H1], True, "h1"),
+        ("postgres:17", "/docker-entrypoint-initdb.d", [H2], True, "h1"),
+        ("application", "/data", [H2], True, "h1"),
+    ],
+)
+def test_a_data_store_whose_directory_has_files_on_several_hosts_is_left_out(
+    tmp_path: Path, image: str, target: str, hosts: list[PeerName], has_files: bool, expected: str
+) -> None:
+    (copied := tmp_path / "copied").mkdir()
+    if has_files:
+        (copied / "file").touch()
+    spec = ServiceSpec(name="db", image=image, mounts=[MountSpec(target=target, source=str(copied))])
+    db = planned_service(spec, PlacementBody(project="shop", directory=str(tmp_path), services=[spec]))
+    result = plan(H1, [db], [claim(host, db, ClaimKind.UNCLAIMED) for host in hosts], named=["db"])
+    assert hosts_of(result) == {"db": expected}
+    assert ("tulle project claim shop db" in result.services[0].reason) == (not expected)
 
 
 def test_lost_and_outdated_data_is_left_out() -> None:

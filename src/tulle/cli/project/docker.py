@@ -124,6 +124,7 @@ class Project(msgspec.Struct, frozen=True):
         return [
             ServiceSpec(
                 name=name,
+                image=service.image,
                 labels={key: value for key, value in service.labels.items() if key in (HOSTS, REPLICATED)},
                 mounts=[
                     self._mount(each, existing) for each in service.volumes if each.type in ("volume", "bind")

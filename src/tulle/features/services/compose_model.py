@@ -14,6 +14,7 @@ from tulle.core.containers.inventory import ContainerInfo, Inventory, Runtime, w
 from tulle.features.claims.subjects import local_container
 from tulle.host.containers.local_data import DataMount, volume_mount
 from tulle.resources.containers.compose_spec import MountSpec, PlacementBody, ServiceSpec
+from tulle.resources.containers.data_stores import is_store_data
 from tulle.resources.containers.placement import Service
 from tulle.resources.labels import HOSTS, Labels
 
@@ -28,7 +29,9 @@ def planned_service(spec: ServiceSpec, project: PlacementBody) -> Service:
     # A volume for sockets is often a tmpfs, which is not local data.
     named = [DataMount("", mount.volume, mount.target) for mount in spec.mounts if mount.volume]
     service = _service(container, spec.attached_to, named)
-    return structs.replace(service, jobs=tuple(spec.jobs))
+    binds = (mount for mount in spec.mounts if not mount.volume)
+    stores = frozenset(mount.source for mount in binds if is_store_data(spec.image, mount.target))
+    return structs.replace(service, jobs=tuple(spec.jobs), store_directories=stores)
 
 
 def existing_service(container: ContainerInfo, inventory: Inventory) -> Service:

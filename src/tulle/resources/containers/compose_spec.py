@@ -28,6 +28,7 @@ class ServiceSpec(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
     """
 
     name: str
+    image: str = ""
     labels: dict[str, str] = {}
     mounts: list[MountSpec] = []
     attached_to: list[str] = []

@@ -29,6 +29,11 @@ def is_data_store(image: str, ports: Iterable[int]) -> bool:
     return any(re.search(_DATA_STORES[port], name) for port in ports if port in _DATA_STORES)
 
 
+def is_store_data(image: str, target: str) -> bool:
+    """Whether a mount has a data store's data, if the ports are unknown because the image may be missing."""
+    return is_data_store(image, _DATA_STORES) and is_data_directory(target)
+
+
 def is_scratch(target: str) -> bool:
     """Whether a path in a container is for logs, caches or sockets, which each replica has for itself."""
     return bool(_SCRATCH.fullmatch(target.rstrip("/")))

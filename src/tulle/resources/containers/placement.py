@@ -45,6 +45,8 @@ class Service(msgspec.Struct, frozen=True, kw_only=True):
     """The services whose namespaces or volumes it uses."""
     jobs: tuple[str, ...] = ()
     """The services that must have finished before it starts."""
+    store_directories: frozenset[str] = frozenset()
+    """The sources of the bind mounts in which a data store has its data."""
 
     @property
     def written(self) -> list[Mount]:
@@ -169,9 +171,11 @@ class _Planner:
                 )
         written = [mount for one in group for mount in one.written]
         named = self._with_files(mount for mount in written if mount.volume.storage is Storage.NAMED)
-        if len(named) > 1:
+        stored = [mount for one in group for mount in one.written if mount.source in one.store_directories]
+        copies = named | self._with_files(stored) | {self._me for mount in stored if mount.has_files}
+        if len(copies) > 1:
             writer = next(one.name for one in partners if one.written)
-            return self._undecided(f"{' and '.join(self._names(named))} have files in its volumes", writer)
+            return self._undecided(f"{' and '.join(self._names(copies))} have files in its volumes", writer)
         # Users copy directories to each host, so files in them decide only if this host has none.
         hosts = named or self._with_files(mount for mount in written if not mount.has_files)
         return (
