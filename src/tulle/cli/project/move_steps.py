@@ -96,6 +96,12 @@ class Move:
                 raise UserError(
                     f"{missing[0]} is missing on {self.target.name}; it is only read, so copy it there first"
                 )
+            ours, theirs = (side.call(MoveHost.contents, needed) for side in (self.source, self.target))
+            for path, content, copy in zip(needed, ours, theirs, strict=True):
+                if content and not copy:  # Docker creates an empty directory for a missing path
+                    raise UserError(
+                        f"{path} has no files on {self.target.name}; it is only read, so copy it there first"
+                    )
             self._compare_files()
         return arriving.warnings
 

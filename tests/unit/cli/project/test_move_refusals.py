@@ -158,3 +158,14 @@ def test_a_stale_copy_does_not_replace_data_that_another_host_owns(shop: Shop) -
     shop.data[1] = msgspec.structs.replace(shop.data[1], is_foreign=True)
     with pytest.raises(UserError, match=r"db writes to .*/uploads, but another host owns that data"):
         shop.check()
+
+
+def test_a_read_only_directory_with_files_must_not_be_empty_on_the_target(shop: Shop) -> None:
+    original = shop.mount("media", "/media", read_only=True)
+    (copy := shop.root / "h2/media").mkdir()
+    shop.check()
+    (original / "logo").touch()
+    with pytest.raises(UserError, match="media has no files on h2"):
+        shop.check()
+    (copy / "logo").touch()
+    shop.check()
