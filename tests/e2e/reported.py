@@ -86,7 +86,8 @@ class Observed:
                 entries=lambda: self.entries,
                 lookup=self._lookup,
                 containers=self._containers,
-                directory=SimpleNamespace(at=self._keys_at),
+                # A report has only live names, so there is no last resort.
+                directory=SimpleNamespace(at=self._keys_at, resolving_to=self._keys_at),
             ),
         )
 
