@@ -98,7 +98,8 @@ def test_a_host_that_was_off_gets_the_trusted_subnets(lab: Lab) -> None:
     wait_until(lambda: "off, follows" in str(one.refuses("cluster", "encrypt")), what="it is known to be off")
     one.tulle("cluster", "encrypt", "--yes", "--trusted-subnets", "10.99.0.0/24")
     off.relaunch()
-    wait_until(lambda: off.report()["Router"]["Encryption"], 60, "it follows")
+    # A command, unlike a request, only fails while the daemon restarts.
+    wait_until(lambda: off.json("report")["Router"]["Encryption"], 60, "it follows")
     assert off.report()["Router"]["TrustedSubnets"] == ["10.99.0.0/24"]
     wait_until(lambda: "unencrypted fastdp" in " ".join(off.view("connections").split()), 60)
 

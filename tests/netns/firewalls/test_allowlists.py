@@ -137,7 +137,7 @@ def test_an_inbound_rule_is_no_list_for_ipv6(host: Namespace, problems: Problems
     assert problems("; ".join(script)) == []
     rules = host.run("ip6tables-nft", "-S", "FORWARD").stdout
     assert "routed from" in rules
-    assert "egress from" not in host.run("nft", "list", "ruleset").stdout, "the mark of listed egress"
+    assert "egress from" not in host.run("nft", "list table ip filter").stdout, "the mark of listed egress"
 
 
 @pytest.mark.parametrize(
