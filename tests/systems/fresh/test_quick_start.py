@@ -71,3 +71,8 @@ def test_web_reads_the_rows_that_it_wrote_before_tulle(lab: Lab, tmp_path: Path)
     assert printed.splitlines()[-1] == session.splitlines()[-1]
     assert second.sh(PSQL.format("select item from orders")).stdout == "42\n"
     assert_healthy(first, second)
+
+    # The second time needs no downloads, and replaces a running daemon.
+    print(first.sh(f"exec 2>&1; cd {checkout}; make install", timeout=1800).stdout)
+    assert second.sh(PSQL.format("select item from orders")).stdout == "42\n"
+    assert_healthy(first, second)
