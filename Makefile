@@ -4,7 +4,6 @@ SHELL := /bin/bash
 # Not PYTHON, with which users choose the interpreter for scripts/setup.
 VENV_PYTHON := .venv/bin/python
 TESTS ?= tests
-MINUTES ?= 5
 INSTALL ?= tests/systems/install
 KERNELS ?=
 # ENGINE is a Debian release, or a directory with the executables of a Docker Engine.
@@ -72,7 +71,7 @@ format: ## format the code with ruff
 	@.venv/bin/ruff format .
 	@.venv/bin/ruff check --fix .
 
-##@ More tests
+##@ More tests; `.ci/run list` shows the suites that need no option
 
 test-slow: ## all other end-to-end and Docker tests, the property tests, and the simulator's scenarios; TESTS=tests/sim JOBS=4 (as root)
 	@scripts/setup test
@@ -83,10 +82,6 @@ test-wireguard: ## tests over kernel WireGuard, in user-mode Linux; by default t
 	@scripts/docker-compose >/dev/null
 	@$(WITH_NEW_ENGINE) TIMEOUT=$(or $(TIMEOUT),7200) scripts/wireguard-kernel $(VENV_PYTHON) -m pytest -q \
 	  -m "$(if $(filter file,$(origin TESTS)),wireguard and )not long" $(TESTS)
-
-test-previous-release: ## the previous release's end-to-end tests, unchanged, against the current source (as root)
-	@scripts/setup test
-	@$(WITH_NEW_ENGINE) scripts/test-previous-release
 
 MEASURED_PYTEST := $(VENV_PYTHON) scripts/coverage $(VENV_PYTHON) -m pytest -q -n $(or $(JOBS),4) -m "not long" --timeout=5000
 
@@ -113,11 +108,6 @@ test-docker: ## the Docker tests with the installed engine and those of newer De
 	@scripts/setup test
 	@scripts/test-docker $(or $(ENGINE),installed trixie sid)
 
-test-compose: ## a project on two hosts with the current Docker Compose and engine (as root)
-	@scripts/setup test
-	@scripts/docker-compose >/dev/null
-	@PYTEST_ADDOPTS="-m 'not long'" TESTS=tests/systems/compose scripts/test-docker $(NEW_ENGINE)
-
 test-compose-files: ## compare the Compose files below DIR= with Docker's bridge, on one host and on two; LIMIT=150 RESULTS=file.json (as root)
 	@scripts/setup test
 	@$(WITH_NEW_ENGINE) PYTHONPATH=tests $(VENV_PYTHON) -m systems.compose_files \
@@ -126,15 +116,6 @@ test-compose-files: ## compare the Compose files below DIR= with Docker's bridge
 test-applications: ## real clustered servers on a bridge and on tulle, and the quick start's project in a browser; CASES=Consul (as root)
 	@scripts/setup systems
 	@$(WITH_NEW_ENGINE) $(VENV_PYTHON) -m pytest -v tests/systems/applications $(if $(CASES),-k '$(CASES)')
-
-test-nomad: ## jobs of a real Nomad on its bridge and on tulle (as root)
-	@scripts/setup test
-	@command -v nomad >/dev/null || PATH="$$(scripts/conda nomad nomad)/bin:$$PATH"; \
-	  $(VENV_PYTHON) -m pytest -q tests/systems/nomad
-
-test-stack: ## docs/second-server.md with Traefik, ACME and PostgreSQL on two Debian 13 systems (as root)
-	@scripts/setup systems
-	@$(VENV_PYTHON) -m pytest -q -s tests/systems/install/test_second_server.py
 
 test-install: ## the Debian package, the Python package and the image on fresh Debian systems (as root)
 	@scripts/setup systems
@@ -148,31 +129,10 @@ test-machines: ## the quick start's project on two machines in QEMU, through reb
 	@scripts/setup all
 	@$(VENV_PYTHON) -m pytest -v tests/systems/machines $(if $(CASES),-k '$(CASES)')
 
-test-lowest: ## the commands and a small cluster with the oldest Python packages that pyproject.toml allows (as root)
-	@scripts/setup test
-	@scripts/test-lowest-versions
-
 test-kubernetes: ## tulle as the network of a real Kubernetes cluster; CASES=core for the main cases only (as root)
 	@scripts/setup test
 	@programs=$$(scripts/kubernetes-programs); $(VENV_PYTHON) scripts/build-image; \
 	  PATH="$$programs:$$PATH" $(VENV_PYTHON) -m pytest -q tests/systems/kubernetes $(if $(CASES),-m '$(CASES)')
-
-test-kubernetes-faults: ## random changes and faults on a real Kubernetes cluster, checked against NetworkPolicy; STEPS=100 SEED=1 BUG= (as root)
-	@scripts/setup systems
-	@programs=$$(scripts/kubernetes-programs); $(VENV_PYTHON) scripts/build-image; \
-	  PATH="$$programs:$$PATH" PYTHONPATH=tests $(VENV_PYTHON) -m stress.kubernetes \
-	  $(if $(STEPS),--steps $(STEPS)) $(if $(SEED),--seed $(SEED)) $(if $(BUG),--bug $(BUG))
-
-test-kubernetes-cgroup-v2: ## one real node with cgroup v2, in user-mode Linux: the manifest, and the chart without privileges (as root)
-	@scripts/setup systems
-	@scripts/helm version >/dev/null && scripts/docker-engine sid >/dev/null # the guest has no network
-	@programs=$$(scripts/kubernetes-programs); $(VENV_PYTHON) scripts/build-image; \
-	  PATH="$$programs:$$PATH" MEMORY=5000 TIMEOUT=2700 scripts/wireguard-kernel \
-	  $(VENV_PYTHON) -m pytest -q tests/systems/kubernetes/cgroup_v2.py
-
-test-kubernetes-wireguard: ## Services and a NetworkPolicy between nodes with kernel WireGuard, under Linux 5.10
-	@scripts/setup systems
-	@$(VENV_PYTHON) scripts/test-kernels --pods $(or $(KERNELS),bullseye)
 
 test-kernels: ## the data path under the kernels 5.10, 6.1, 6.12, the newest and one without BTF
 	@scripts/setup systems
@@ -180,62 +140,10 @@ test-kernels: ## the data path under the kernels 5.10, 6.1, 6.12, the newest and
 	@$(if $(KERNELS),,$(VENV_PYTHON) scripts/test-kernels --encrypted bookworm)
 	@$(if $(KERNELS),,$(VENV_PYTHON) scripts/test-kernels --fast-path trixie sid)
 	@$(if $(KERNELS),,$(VENV_PYTHON) scripts/test-kernels --without-btf trixie)
+	@$(if $(KERNELS),,$(VENV_PYTHON) scripts/test-kernels --pods bullseye)
 
-test-lifetimes: ## four daemons whose hours last seconds, under traffic and faults, ROUNDS=16 SEED=1 OLD_SOURCE=DIR (as root)
-	@scripts/setup test
-	@cd tests && PYTHONPATH=. "$(CURDIR)/$(VENV_PYTHON)" -m stress.lifetimes $(if $(ROUNDS),--rounds $(ROUNDS)) $(if $(SEED),--seed $(SEED)) \
-	  $(if $(OLD_SOURCE),--old-source $(abspath $(OLD_SOURCE)))
-
-test-faults-wireguard: ## faults of the underlay, under full-size traffic over kernel WireGuard, FAULTS=100 SEED=1 (as root)
-	@scripts/setup systems
-	@TIMEOUT=$(or $(TIMEOUT),14400) scripts/wireguard-kernel env PYTHONPATH=tests $(VENV_PYTHON) -m stress.faults.wireguard \
-	  --faults $(or $(FAULTS),100) $(if $(SEED),--seed $(SEED))
-
-# Without PASSWORD, half of the runs are encrypted; with an empty one, none is.
-test-faults: ## random faults on a partial mesh of seven daemons for an hour, MINUTES=60 SEED=1 PASSWORD= MESH=full; or REMEDIES=1 (as root)
-	@scripts/setup test
-	@cd tests && PYTHONPATH=. "$(CURDIR)/$(VENV_PYTHON)" -m stress.faults --minutes $(if $(filter file,$(origin MINUTES)),60,$(MINUTES)) \
-	  $(if $(MESH),--mesh $(MESH)) $(if $(SEED),--seed $(SEED)) $(if $(filter undefined,$(origin PASSWORD)),,--password '$(PASSWORD)') \
-	  $(if $(REMEDIES),--remedies)
-
-test-firewalls: ## which ports respond with and without tulle, under each firewall tool and random rulesets; RULESETS=200 SEED=1 (as root)
-	@scripts/setup test
-	@RULESETS=$(or $(RULESETS),200) SEED=$(or $(SEED),1) $(VENV_PYTHON) -m pytest -q tests/docker/firewalls/test_firewall_comparison.py \
-	  tests/docker/firewalls/test_hardened_firewalls.py
-
-test-operations: ## random Docker and Compose commands and faults on three hosts, MINUTES=60 SEED=1 VARIANTS=installed|furnished|hurried; or HISTORY=FILE; or BUGS=all; or ROUNDS=200 (as root)
-	@scripts/setup systems
-	@scripts/docker-compose >/dev/null
-	@$(WITH_NEW_ENGINE) PYTHONPATH=tests $(VENV_PYTHON) -m \
-	  $(if $(BUGS),stress.operations.planted_bugs $(BUGS),$(if $(ROUNDS),stress.operations.simultaneous $(ROUNDS), \
-	  stress.operations --minutes $(if $(filter file,$(origin MINUTES)),60,$(MINUTES)) \
-	  $(if $(SEED),--seed $(SEED)) $(VARIANTS:%=--variant %) $(if $(HISTORY),--replay '$(HISTORY)')))
-
-test-histories: ## the manual's promises in random histories of 3 to 50 simulated hosts, MINUTES=60 SEED=1
-	@scripts/setup test
-	@PYTHONPATH=tests $(VENV_PYTHON) -m stress.histories --minutes $(if $(filter file,$(origin MINUTES)),60,$(MINUTES)) $(if $(SEED),--seed $(SEED))
-
-test-age: ## a census of what grows, the cost of full tables, and histories of old clusters, COUNT=200 SEED=1 (as root)
-	@scripts/setup systems
-	@$(VENV_PYTHON) -m pytest -q tests/stress/census
-	@PYTHONPATH=tests $(VENV_PYTHON) -m stress.histories --old --count $(or $(COUNT),200) $(if $(SEED),--seed $(SEED))
-	@$(VENV_PYTHON) -m bench.full_tables
-
-test-mutants: ## plant bugs one at a time, and fail unless CI's histories catch each; BUGS=NAME JOBS=1
-	@scripts/setup test
-	@PYTHONPATH=tests $(VENV_PYTHON) -m stress.histories.mutants $(BUGS)
-
-test-isolation: ## each kind of client against each address and port of Docker and Podman hosts; RELEASE=previous compares with a release (as root)
-	@scripts/setup test
-	@$(WITH_NEW_ENGINE) $(VENV_PYTHON) -m pytest -q -s tests/stress/isolation/test_$(if $(RELEASE),previous,whole)_matrix.py
-
-test-dns-soak: ## DNS lookups in Docker and Podman containers while daemons restart, LOOKUPS=1000000 DURATION=seconds (as root)
-	@scripts/setup test
-	@$(WITH_NEW_ENGINE) LOOKUPS='$(LOOKUPS)' DURATION='$(DURATION)' $(VENV_PYTHON) -m pytest -q -s tests/stress/soak
-
-fuzz: ## coverage-guided fuzzing of everything that parses network bytes, MINUTES=5
-	@scripts/setup test
-	@scripts/fuzz $(MINUTES)
+stress: ## a generator or another long suite, such as SUITE=operations OPTIONS="--minutes 5"; without SUITE, list them
+	@scripts/stress $(SUITE) $(OPTIONS)
 
 ##@ Packages
 
@@ -279,10 +187,6 @@ screenshot: ## the picture of the map in the quick start
 bench: ## docs/measurements.md and the README's figures: one more run, in over an hour; it resumes. PARTS=sleeve SMOKE=1 (as root, on an idle machine)
 	@scripts/setup systems
 	@$(VENV_PYTHON) -m bench $(PARTS)
-
-bench-large: ## the benchmark of 100 real daemons; needs 14 GB (as root, on an idle machine)
-	@scripts/setup test
-	@$(VENV_PYTHON) -m bench large_cluster
 
 ##@ Maintenance
 

@@ -1,4 +1,4 @@
-"""The daemon's CPU time with full tables, against a new host. ``make test-age`` fails above ``MAX_RATIO``.
+"""The daemon's CPU time with full tables, against a new host; the suite ``age`` fails above ``MAX_RATIO``.
 
 Of the census's bounded tables, it leaves out former pods and empty notes, which a daemon does not store.
 """

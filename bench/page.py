@@ -170,7 +170,7 @@ change.
 ## Repeat the measurements
 
 Run `make bench` as root on an idle machine; it takes over an hour, and resumes after an interruption.
-`make bench PARTS="sleeve pods"` repeats single parts. `make bench-large` runs 100 daemons, and needs 14 GB.
+`make bench PARTS="sleeve pods"` repeats single parts. `PARTS=large_cluster` runs 100 daemons in 14 GB.
 
 {sources}{unrecorded}"""
 _EMULATION = """ The machine's kernel has no WireGuard, so this ran in an **emulated**

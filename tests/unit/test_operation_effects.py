@@ -1,4 +1,4 @@
-"""What ``make test-operations`` expects of installed hosts after tulle commands."""
+"""What ``scripts/stress operations`` expects of installed hosts after tulle commands."""
 
 from stress.operations.history import History, shrink
 from stress.operations.installed.effects import Effects

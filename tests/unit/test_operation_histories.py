@@ -1,4 +1,4 @@
-"""The text form of ``make test-operations``' histories, and their shrinking."""
+"""The text form of ``scripts/stress operations``' histories, and their shrinking."""
 
 from pathlib import Path
 

@@ -1,6 +1,6 @@
 """tulle opens only its own and its published ports, and only where no explicit rule forbids them.
 
-CI runs a sample. `make test-firewalls` sets RULESETS, and runs all tools.
+CI runs a sample. `scripts/stress firewalls` sets RULESETS, and runs all tools.
 """
 
 import os

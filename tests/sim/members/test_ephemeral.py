@@ -141,7 +141,7 @@ def test_an_ephemeral_hosts_names_resolve_only_on_itself_until_the_fence_opens()
 @pytest.mark.slow
 @pytest.mark.parametrize("name", ["web", "_oneoff.web"], ids=["DNS name", "identity for policy"])
 def test_its_names_do_not_pass_to_the_heirs_of_its_addresses(name: str) -> None:
-    """The invariants check every step; ``make test-mutants`` shows that they notice."""
+    """The invariants check every step; ``scripts/stress mutants`` shows that they notice."""
     fleet = return_to_full_network(name, is_only_name=True)
     assert fleet.is_fenced(3)
     assert not node(fleet, 1).names.catalog.of_service(f"web.{DOMAIN}")

@@ -1,4 +1,4 @@
-"""``make test-faults``: seven daemons, a seed, and minutes of faults, each followed by a whole check."""
+"""``scripts/stress faults``: seven daemons, a seed, and minutes of faults, each followed by a whole check."""
 
 import argparse
 import random

@@ -1,4 +1,4 @@
-"""A short look with random and mutated bytes; ``make fuzz`` looks longer, guided by coverage."""
+"""A short look with random and mutated bytes; ``scripts/stress fuzz`` looks longer, guided by coverage."""
 
 from pathlib import Path
 
@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 
 SEEDS = seeds()
 FINDINGS = Path(__file__).parents[2] / "data" / "fuzz"
-"""What ``make fuzz`` has found: a folder per target, a file per input; each was a bug once."""
+"""What ``scripts/stress fuzz`` has found: a folder per target, a file per input; each was a bug once."""
 
 
 @st.composite

@@ -1,4 +1,4 @@
-"""``make test-histories``: checks the manual's promises in random histories of simulated clusters.
+"""``scripts/stress histories``: checks the manual's promises in random histories of simulated clusters.
 
 Each cluster is formed once, in a worker process. A fork of that process plays each schedule.
 """

@@ -1,4 +1,4 @@
-"""``make test-mutants``: plants one bug at a time in a copy of the source, and plays CI's histories with it.
+"""``scripts/stress mutants``: plants one bug at a time in a copy of the source, and plays CI's histories.
 
 It fails if a bug does not break its own promise. Arguments select bugs by name. ``caught_by.json`` has the
 history that last caught each bug, which is played first, and by CI's gate. The run updates that file.

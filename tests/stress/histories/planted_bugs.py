@@ -1,4 +1,4 @@
-"""Bugs for ``make test-mutants``. Each replaces a text that occurs once in a file of ``src/tulle``."""
+"""Bugs for ``scripts/stress mutants``. Each replaces a text that occurs once in a file of ``src/tulle``."""
 
 from dataclasses import dataclass
 

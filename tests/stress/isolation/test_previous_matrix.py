@@ -1,6 +1,6 @@
 """What a guard must pass: each connection of the matrix that works in the previous release still works.
 
-`make test-isolation RELEASE=previous` runs it. RELEASE can also be a commit.
+`scripts/stress previous-isolation` runs it. RELEASE can also be a commit.
 """
 
 import os

@@ -1,6 +1,6 @@
 """Isolation holds at every address: all kinds of clients on Docker and Podman hosts, over IPv4 and IPv6.
 
-`make test-isolation` runs it.
+`scripts/stress isolation` runs it.
 """
 
 import pytest

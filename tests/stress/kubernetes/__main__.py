@@ -1,4 +1,4 @@
-"""``make test-kubernetes-faults``: random steps on a real cluster, each followed by a whole check.
+"""``scripts/stress kubernetes-faults``: random steps on a real cluster, each followed by a whole check.
 
 A step is one change, or a fault with up to three changes inside. A connection that is forbidden both before
 and after a step must never arrive, not even during the fault. Everything else must be right soon after it.

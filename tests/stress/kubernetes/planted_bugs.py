@@ -1,4 +1,4 @@
-"""Bugs that the random test must catch: ``make test-kubernetes-faults BUG=NAME SEED=1``."""
+"""Bugs that the random test must catch: ``scripts/stress kubernetes-faults --bug NAME --seed 1``."""
 
 from pathlib import Path
 from typing import NamedTuple

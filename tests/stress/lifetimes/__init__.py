@@ -1,1 +1,1 @@
-"""Real daemons whose hours last seconds: ``make test-lifetimes``."""
+"""Real daemons whose hours last seconds: ``scripts/stress lifetimes``."""

@@ -1,4 +1,4 @@
-"""``make test-operations BUGS=all``: plants one bug at a time in a copy of the source, and plays the tour."""
+"""``scripts/stress planted-bugs``: plants one bug at a time in a copy of the source, and plays the tour."""
 
 import os
 import shutil

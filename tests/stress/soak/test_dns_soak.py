@@ -1,4 +1,4 @@
-"""No lookup gets a wrong answer while containers come and go and daemons restart. See ``make test-dns-soak``.
+"""No lookup gets a wrong answer while containers come and go and daemons restart.
 
 One host has Docker, the other has Podman. Without systemd, a lookup may fail during a restart. It needs
 Docker 28 or later: on an overloaded host, earlier versions can start a process before it has the DNS rules.

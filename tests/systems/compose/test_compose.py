@@ -1,4 +1,4 @@
-"""A project on two hosts, with the current Docker Compose. `make test-compose` runs these tests."""
+"""A project on two hosts, with the current Docker Compose. `.ci/run compose` runs these tests."""
 
 import re
 from collections.abc import Generator

@@ -1,4 +1,4 @@
-"""The fixed histories of ``make test-operations``: a tour, and each that has found a bug."""
+"""The fixed histories of ``scripts/stress operations``: a tour, and each that has found a bug."""
 
 from pathlib import Path
 

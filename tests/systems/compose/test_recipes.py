@@ -133,7 +133,7 @@ def test_a_static_address_is_reachable_from_another_host(cluster: list[Engine]) 
 
 
 def test_a_second_traefik_is_no_problem(cluster: list[Engine]) -> None:
-    """`make test-stack` follows the whole guide, with a real Traefik."""
+    """`.ci/run packages` follows the whole guide, with a real Traefik."""
     cluster[0].docker("network", "create", "-d", "tulle", "proxy")
     idle = 'ENTRYPOINT ["sh", "-c", "sleep 1d", "-"]'
     for engine in cluster:

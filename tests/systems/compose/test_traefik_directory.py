@@ -1,4 +1,4 @@
-"""A real Traefik with the files of docs/second-server.md. `make test-stack` runs the whole page."""
+"""A real Traefik with the files of docs/second-server.md. `.ci/run packages` runs the whole page."""
 
 import json
 from collections.abc import Iterator

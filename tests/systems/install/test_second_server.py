@@ -1,4 +1,4 @@
-"""docs/second-server.md as it stands, on Debian 13 with its Docker and Compose 2.26: `make test-stack`.
+"""docs/second-server.md as it stands, on Debian 13 with its Docker and Compose 2.26: `.ci/run packages`.
 
 Traefik, PostgreSQL, Pebble (ACME), BIND, SSH and tulle's package are real. With `-s`, it prints the session.
 """

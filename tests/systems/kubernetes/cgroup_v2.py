@@ -1,4 +1,4 @@
-"""One node with cgroup v2, as kubelet requires from 1.35 on: see ``make test-kubernetes-cgroup-v2``.
+"""One node with cgroup v2, as kubelet requires from 1.35 on: see ``.ci/run kubernetes-cgroup-v2``.
 
 It runs in user-mode Linux, so that the machine's own cgroup version does not matter. A second node is too
 slow there. pytest collects this file only by its name.
@@ -35,7 +35,7 @@ class UnifiedCluster(Cluster):
 
 @pytest.fixture
 def cluster(tmp_path: Path) -> Iterator[Cluster]:
-    assert Path("/proc/cpuinfo").read_text().count("User Mode Linux"), "run `make test-kubernetes-cgroup-v2`"
+    assert Path("/proc/cpuinfo").read_text().count("User Mode Linux"), "run `.ci/run kubernetes-cgroup-v2`"
     # Without these lines, kubelet exits with "could not detect clock speed".
     cpuinfo = tmp_path / "cpuinfo"
     cpuinfo.write_text("processor\t: 0\ncpu MHz\t\t: 2000.000\nphysical id\t: 0\ncore id\t\t: 0\n")

@@ -17,7 +17,7 @@ PORT, NODE_PORT, SERVICE = 8080, 30080, "10.96.0.20"
 
 
 @pytest.mark.skipif(
-    not is_available(), reason=f"{probe.KERNEL_LACKS}WireGuard: see make test-kubernetes-wireguard"
+    not is_available(), reason=f"{probe.KERNEL_LACKS}WireGuard: see scripts/test-kernels --pods"
 )
 def test_services_and_a_policy_through_wireguard(lab: Lab) -> None:
     """The Service has rules like kube-proxy's: DNAT, and for the NodePort also masquerading."""

@@ -56,7 +56,7 @@ class Nomad:
 
     def __call__(self, *words: str, text: str | None = None, check: bool = True) -> str:
         executable = shutil.which("nomad")
-        assert executable, "`make test-nomad` installs Nomad"
+        assert executable, "`.ci/run nomad` installs Nomad"
         return self.host.run(executable, *words, text=text, check=check, timeout=120).stdout
 
     def run(self, job: str, mode: str, groups: dict[str, str], namespace: str = "default") -> None:
