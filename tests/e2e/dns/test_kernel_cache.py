@@ -156,7 +156,6 @@ def test_the_query_of_a_trace_reaches_the_daemon(lab: Lab) -> None:
     host.thaw()
 
 
-@pytest.mark.long
 def test_an_upgrade_and_a_downgrade_leave_no_stale_answer(lab: Lab) -> None:
     host = released_host(lab)
     host.launch()

@@ -20,6 +20,8 @@ FILES = {
     "redirected": f"nameserver {NAME_SERVER}\n{PATIENT}\n",
     "direct": f"nameserver 169.254.53.53\n{PATIENT}\n",
 }
+IMPATIENT = f"nameserver {NAME_SERVER}\noptions timeout:1 attempts:1\n"
+"""A lookup fails if it waits for a new daemon."""
 WATCHDOG = 15
 CPU_CONTROLLER_V1 = Path("/sys/fs/cgroup/cpu")
 
@@ -34,6 +36,7 @@ class Clients:
     def __init__(self, lab: Lab, package: Path) -> None:
         add_name_server(lab)
         files = {f"/etc/netns/{name}/resolv.conf": text for name, text in FILES.items()}
+        files["/etc/netns/impatient/resolv.conf"] = IMPATIENT
         self.machine = machine = Debian(lab, "bookworm", files=files)
         other = lab.host()
         other.launch()
@@ -43,20 +46,23 @@ class Clients:
         machine.sh(f"tulle join --unauthenticated {other.address}")
         wait_until(lambda: machine.sh("tulle dns lookup far").stdout, 60, "far is known")
         self._names = {"far": far, EXTERNAL_NAME: EXTERNAL_ADDRESS}
-        resolvers, self._outcomes = build_clients(lab.directory / "clients"), []
-        directory = machine.put(lab.directory / "clients")
-        for container in FILES:
-            machine.sh(f"ip netns add {container}; tulle container attach netns:{container}")
-            for resolver in resolvers:
-                names = [f"{name}={address}" for name, address in self._names.items()]
-                log = lab.directory / f"{container}-{resolver}"
-                client = machine.start(
-                    "ip", "netns", "exec", container, f"{directory}/{resolver}", "0", "200", *names, log=log
-                )
-                lab.at_end(client.wait)
-                lab.at_end(client.kill)
-                self._outcomes.append(Outcomes(log))
+        self._lab, self._resolvers = lab, build_clients(lab.directory / "clients")
+        self._directory = machine.put(lab.directory / "clients")
+        self._outcomes = [outcomes for container in FILES for outcomes in self.start(container, *self._names)]
         self.wait_for_answers()
+
+    def start(self, container: str, *names: str) -> list[Outcomes]:
+        """Create a container in which each resolver looks up these names until the test ends."""
+        self.machine.sh(f"ip netns add {container}; tulle container attach netns:{container}")
+        expected, found = [f"{name}={self._names[name]}" for name in names], []
+        for resolver in self._resolvers:
+            log = self._lab.directory / f"{container}-{resolver}"
+            command = "ip", "netns", "exec", container, f"{self._directory}/{resolver}", "0", "200"
+            client = self.machine.start(*command, *expected, log=log)
+            self._lab.at_end(client.wait)
+            self._lab.at_end(client.kill)
+            found.append(Outcomes(log))
+        return found
 
     def wait_for_answers(self) -> None:
         """Until new lookups succeed. None so far may have been wrong."""
@@ -70,18 +76,29 @@ class Clients:
         return sum(outcomes.total("failed") for outcomes in self._outcomes)
 
 
+def lost_lookups(clients: list[Outcomes]) -> int:
+    """The failures until now, when lookups of ``far`` succeed."""
+    for outcomes in clients:
+        outcomes.wait_for_answers(["far"])
+        assert outcomes.wrong == []
+    return sum(outcomes.total("failed") for outcomes in clients)
+
+
 @pytest.mark.timeout(900)
 def test_no_name_is_denied_during_an_upgrade_or_a_hang(debian_packages: tuple[Path, Path]) -> None:
     with Lab() as lab:
         clients = Clients(lab, debian_packages[0])
         machine = clients.machine
-        before = service(machine, "MainPID")
+        impatient = clients.start("impatient", "far")
+        before, lost = service(machine, "MainPID"), lost_lookups(impatient)
         machine.sh(f"apt-get install -y {machine.put(debian_packages[1])}")
         assert service(machine, "MainPID") != before
         clients.wait_for_answers()
         assert clients.failures == 0
+        assert lost_lookups(impatient) == lost, "the kernel answers for a name that was used before"
 
-        machine.sh(f"kill -STOP {service(machine, 'MainPID')}")
+        lookup = "ip netns exec impatient getent ahostsv4 far"
+        machine.sh(f"{lookup} && kill -STOP {service(machine, 'MainPID')} && {lookup}")
         wait_until(lambda: service(machine, "NRestarts") == "1", 60, "systemd ends the daemon")
         clients.wait_for_answers()
 
