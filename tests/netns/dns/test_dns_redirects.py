@@ -650,8 +650,8 @@ def test_a_kill_switch_that_follows_the_manual_leaks_no_query(
     serve: Serve, host: Namespace, container: Space, asks: Callable[[str], None]
 ) -> None:
     """The VPN is down, and so is the container's own resolver."""
-    manual = (Path(__file__).parents[3] / "docs/reference/docker.md").read_text()
-    remedy = manual.partition("## VPN containers")[2].split("```")[1].removeprefix("sh")
+    manual = (Path(__file__).parents[3] / "docs/reference/vpn-containers.md").read_text()
+    remedy = manual.partition("## Permit container names")[2].split("```")[1].removeprefix("sh")
     kill_switch = (
         "iptables -P OUTPUT DROP; iptables -A OUTPUT -o lo -j ACCEPT;"
         " iptables -P INPUT DROP; iptables -A INPUT -i lo -j ACCEPT"
