@@ -20,7 +20,7 @@ from tulle.resources.port_forms import Port, check_range, parse_listen_address, 
 
 WAITING = 1_000_000
 """The place of a container whose port belongs to another project. It keeps its connections, and gets no new
-ones. For hosts with 0.15, which take this for an ordinary place, the claim is also marked as not ready."""
+ones."""
 _MAX_NAME_LENGTH = 100
 """Leaves room for the ports, a network and the domain."""
 _CLAIM_SYNTAX = re.compile(
@@ -29,7 +29,7 @@ _CLAIM_SYNTAX = re.compile(
 )
 
 
-class Claim(NamedTuple):
+class PortRequest(NamedTuple):
     """A request that ``port`` should forward to the port ``target`` of some containers, from a DNS name or a
     setting.
 
@@ -43,14 +43,14 @@ class Claim(NamedTuple):
     target: int
 
 
-def claims_for(label: str, name: str) -> list[Claim]:
+def claims_for(label: str, name: str) -> list[PortRequest]:
     """The claims of the container ``name`` on the ports of its label. Raises UserError."""
     if not is_hostname(f"{name}.") or len(name) > _MAX_NAME_LENGTH:
         raise UserError(f"{name[:80]!r} cannot be a part of a name in DNS; give the container another name")
-    return [Claim(0, name.lower(), port, target) for port, target in parse_ports(label)]
+    return [PortRequest(0, name.lower(), port, target) for port, target in parse_ports(label)]
 
 
-def claim_name(claim: Claim) -> str:
+def claim_name(claim: PortRequest) -> str:
     """The DNS name of a claim, without the domain."""
     place, name, port, target = claim
     options = [f"_range-{port.size}"] if port.size > 1 else []
@@ -61,7 +61,7 @@ def claim_name(claim: Claim) -> str:
 
 
 @lru_cache(8192)  # all names are read again after each change
-def claim_of_name(dns_name: str, domain: str) -> Claim | None:
+def claim_of_name(dns_name: str, domain: str) -> PortRequest | None:
     """Decode a claim's DNS name; None if the name publishes no port, or an invalid port."""
     dns_name = dns_name.lower().rstrip(".")
     inside = dns_name.removesuffix(f".{domain.lower().rstrip('.')}")
@@ -77,7 +77,7 @@ def claim_of_name(dns_name: str, domain: str) -> Claim | None:
         )
     except UserError:
         return None
-    return Claim(int(match["place"] or 0), match["name"], port, target)
+    return PortRequest(int(match["place"] or 0), match["name"], port, target)
 
 
 def port_of(setting: PublishedPort) -> Port:
@@ -99,5 +99,5 @@ def name_of(setting: PublishedPort) -> str:
     return f"{setting.name.lower()}.{zone_of(setting.network)}".rstrip(".")
 
 
-def claim_of_setting(setting: PublishedPort) -> Claim:
-    return Claim(0, name_of(setting), port_of(setting), setting.target)
+def claim_of_setting(setting: PublishedPort) -> PortRequest:
+    return PortRequest(0, name_of(setting), port_of(setting), setting.target)

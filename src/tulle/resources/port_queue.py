@@ -16,7 +16,7 @@ from typing import NamedTuple
 from tulle.names.catalog import Catalog, when_ready
 from tulle.names.directory import Directory
 from tulle.resources.channel import PublishedPort
-from tulle.resources.port_claims import WAITING, Claim, claim_of_name, claim_of_setting
+from tulle.resources.port_claims import WAITING, PortRequest, claim_of_name, claim_of_setting
 from tulle.resources.port_forms import Port
 
 
@@ -42,8 +42,12 @@ def first_project(queue: Sequence[InQueue]) -> str:
 
 
 def queued(
-    wanted: Claim, directory: Directory, domain: str, settings: Iterable[PublishedPort], project: str = ""
-) -> Claim:
+    wanted: PortRequest,
+    directory: Directory,
+    domain: str,
+    settings: Iterable[PublishedPort],
+    project: str = "",
+) -> PortRequest:
     """A claim with its place in the queue for its port.
 
     It shares the place of its replicas, or else comes after the claims of other names that overlap it.
@@ -60,7 +64,7 @@ def queued(
 
 def _claims(
     port: Port, directory: Directory, domain: str, settings: Iterable[PublishedPort]
-) -> Iterator[tuple[Claim, Iterable[InQueue]]]:
+) -> Iterator[tuple[PortRequest, Iterable[InQueue]]]:
     """The claims that overlap a port, each with its entries in the queue."""
     number = f"_{port.number}-"
     # Parsing is slow, and a single port overlaps only names with its number or with a range.
@@ -74,7 +78,7 @@ def _claims(
             yield claim, [InQueue(claim.place, claim.name, "", is_ready=False)]
 
 
-def _containers(claim: Claim, dns_name: str, directory: Directory) -> Iterator[InQueue]:
+def _containers(claim: PortRequest, dns_name: str, directory: Directory) -> Iterator[InQueue]:
     catalog = Catalog(directory)
     for record in catalog.named(f"{dns_name}."):
         project = catalog.project_of(record.origin, record.container, record.address)

@@ -15,7 +15,7 @@ from tulle.mesh.peername import PeerName
 from tulle.names.catalog import Catalog, Record, when_ready
 from tulle.names.directory import Directory
 from tulle.resources.channel import PublishedPort
-from tulle.resources.port_claims import WAITING, Claim, claim_of_name, claim_of_setting
+from tulle.resources.port_claims import WAITING, PortRequest, claim_of_name, claim_of_setting
 from tulle.resources.port_forms import Port
 
 MAX_BACKENDS = 1000
@@ -52,13 +52,13 @@ def reachable_over(version: int, targets: frozenset[Backend]) -> frozenset[Backe
 
 
 class _NamedClaim(NamedTuple):
-    claim: Claim
+    claim: PortRequest
     dns_name: str  # of its backends, without the domain: the claim's own name, or a setting's ``name``
 
 
 _ByProject = Mapping[str, Sequence[Record]]
 """The DNS records of one name, by Compose project."""
-_Claimants = Sequence[tuple[Claim, _ByProject]]
+_Claimants = Sequence[tuple[PortRequest, _ByProject]]
 _NO_PROJECT = ""
 
 

@@ -8,7 +8,7 @@ from tulle.errors import UserError
 from tulle.features.published_ports.port_status import OpenPorts
 from tulle.names.short_names import some_of
 from tulle.networks.endpoints import Endpoint
-from tulle.resources.port_claims import Claim, claims_for
+from tulle.resources.port_claims import PortRequest, claims_for
 from tulle.resources.port_forms import LABEL, parts_outside, ports_in_label
 from tulle.resources.unapplied import RECREATE, Unapplied, label_of
 
@@ -20,7 +20,7 @@ class DesiredBackend(NamedTuple):
     """
 
     endpoint: Endpoint | None = None
-    claims: Sequence[Claim] = ()
+    claims: Sequence[PortRequest] = ()
     unapplied: Sequence[Unapplied] = ()
     moves_from: Endpoint | None = None
 

@@ -21,7 +21,7 @@ from tulle.networks.endpoints import Endpoint
 from tulle.resources.channel import PublishedPort, SettingsChannel
 from tulle.resources.containers.dns_records import project_label, relative_name
 from tulle.resources.containers.record import BackendPort, ContainerRecord
-from tulle.resources.port_claims import Claim, claim_name
+from tulle.resources.port_claims import PortRequest, claim_name
 from tulle.resources.port_forms import LABEL
 from tulle.resources.port_queue import queued
 from tulle.resources.unapplied import Unapplied, label_of
@@ -92,7 +92,7 @@ class PublishLabels:
         return preferred._replace(endpoint=current)
 
     def _first_in_queue(
-        self, container: ContainerInfo, claim: Claim, endpoints: Sequence[Endpoint]
+        self, container: ContainerInfo, claim: PortRequest, endpoints: Sequence[Endpoint]
     ) -> Endpoint | None:
         """The endpoint on the network where the container's service has the best place for the port.
 
@@ -108,7 +108,7 @@ class PublishLabels:
         return ranks[min(ranks)] if ranks else None
 
     def _can_move_into_project(
-        self, container: ContainerInfo, claim: Claim, old: Endpoint, new: Endpoint
+        self, container: ContainerInfo, claim: PortRequest, old: Endpoint, new: Endpoint
     ) -> bool:
         """Later replicas may have only the project's networks, so a claim that no replica shares moves."""
         return (
@@ -118,14 +118,14 @@ class PublishLabels:
             and all(record.ip in old.ips for record in self._records(self._queued(container, claim, old)))
         )
 
-    def _queued(self, container: ContainerInfo, claim: Claim, endpoint: Endpoint) -> Claim:
+    def _queued(self, container: ContainerInfo, claim: PortRequest, endpoint: Endpoint) -> PortRequest:
         """One of the label's claims on an endpoint's network, with its place in the queue."""
         nameserver, project = self._names.nameserver, project_label(container.labels.project)
         name = relative_name(self._containers.full_name(claim.name, endpoint), nameserver.domain)
         settings = self._settings.of_kind(PublishedPort)
         return queued(claim._replace(name=name), nameserver.directory, nameserver.domain, settings, project)
 
-    def _records(self, claim: Claim) -> list[Record]:
+    def _records(self, claim: PortRequest) -> list[Record]:
         """The DNS records of the containers that have exactly this claim."""
         return self._names.nameserver.catalog.named(f"{claim_name(claim)}.{self._names.domain}")
 

@@ -1,7 +1,7 @@
 """Derives all DNS records of a container from its record.
 
-Hosts with tulle 0.15 or Weave Net know containers only by these DNS records, so the records also encode
-readiness, identities and published ports (``names.catalog``).
+Weave Net peers know containers only by these DNS records. The records also encode readiness, identities and
+published ports (``names.catalog``).
 """
 
 import re
@@ -12,7 +12,7 @@ from typing import NamedTuple
 from tulle.names.catalog import Kind, encode_name, when_not_ready
 from tulle.names.hostname import is_hostname
 from tulle.resources.containers.record import ContainerRecord, EndpointRecord
-from tulle.resources.port_claims import WAITING, Claim, claim_name
+from tulle.resources.port_claims import PortRequest, claim_name
 from tulle.resources.port_forms import parse_ports
 
 _MAX_LABEL = 63
@@ -33,12 +33,12 @@ def dns_records(container: ContainerRecord) -> list[DnsRecord]:
     return [
         DnsRecord(
             endpoint.holder,
-            name if is_ready and not container.not_ready else unready_form(name),
+            unready_form(name) if container.not_ready else name,
             IPv4Address(address),
         )
         for endpoint in container.endpoints
         if endpoint.holder and endpoint.domain
-        for name, is_ready in _names(container, endpoint)
+        for name in _names(container, endpoint)
         for address in endpoint.addresses
     ]
 
@@ -53,22 +53,22 @@ def relative_name(name: str, domain: str) -> str:
     return name.removesuffix(f".{domain}")
 
 
-def _names(container: ContainerRecord, endpoint: EndpointRecord) -> Iterator[tuple[str, bool]]:
-    """Each name, and whether it gets new connections while the container is ready."""
-
+def _names(container: ContainerRecord, endpoint: EndpointRecord) -> Iterator[str]:
     def complete(name: str) -> str:
         return name if name.endswith(".") else f"{name}.{endpoint.domain}"
 
     if endpoint.is_backend and container.project:
-        yield encode_name(complete(project_label(container.project)), Kind.PROJECT), True
+        yield encode_name(complete(project_label(container.project)), Kind.PROJECT)
     for name in endpoint.names:
-        yield complete(name), True
+        yield complete(name)
     for name in endpoint.identities:
-        yield encode_name(complete(name).lower(), Kind.IDENTITY), True
+        yield encode_name(complete(name).lower(), Kind.IDENTITY)
     for backend in endpoint.ports:
         ((port, _),) = parse_ports(backend.port)
-        name = claim_name(Claim(backend.place, container.service or container.name, port, backend.target))
-        yield complete(name).lower(), backend.place != WAITING
+        name = claim_name(
+            PortRequest(backend.place, container.service or container.name, port, backend.target)
+        )
+        yield complete(name).lower()
 
 
 def unready_form(name: str) -> str:
