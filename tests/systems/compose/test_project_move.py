@@ -1,8 +1,10 @@
 """``tulle project move`` between two engines: what it copies and refuses, and a kill at each of its steps."""
 
+import re
 import shlex
 import subprocess
 import sys
+from collections.abc import Sequence
 from typing import Any
 
 import pytest
@@ -39,10 +41,13 @@ class Shop(PlacedProject):
     def add_row(self, engine: Engine) -> None:
         self.sh(engine, self.row_command())
 
-    def move(self, source: Engine, target: Engine, *hook: str) -> subprocess.CompletedProcess[str]:
+    def move(
+        self, source: Engine, target: Engine, *hook: str, options: Sequence[str] = ()
+    ) -> subprocess.CompletedProcess[str]:
         """Always from the first host, so a move back pulls. ``hook``: a step, and a command to run there."""
         first, second = self.engines
         words = ["shop", "db", second.host.short, "--yes", "--directory", str(self.directory(target))]
+        words += options
         program = [sys.executable, interrupted_move.__file__, *hook] if hook else ["tulle", "project", "move"]
         done = self.sh(first, shlex.join([*program, *words, *["--from"] * (source is second)]), check=False)
         print(hook, done.stdout, done.stderr)
@@ -106,6 +111,27 @@ def test_a_move_copies_again_keeps_old_copies_and_recovers(lab: Lab) -> None:
     (old,) = first.docker("volume", "ls", "-q", "--filter", "name=shop_data.old").stdout.split()
     assert "deleted-later" in first.docker("run", "--rm", "-v", f"{old}:/old", IMAGE, "ls", "/old").stdout
     assert len(list(shop.directory(first).glob("files/uploads.old-*/rows"))) == 1
+
+
+@pytest.mark.timeout(900)
+def test_files_that_are_only_in_a_container_are_never_deleted(lab: Lab) -> None:
+    shop = Shop(lab)
+    first, second = shop.engines
+    for name in ("shop-db-1", "shop-web-1"):
+        first.inside(name, "sh", "-c", "mkdir -p /store /empty; echo row >/store/rows; touch /marker")
+    assert "only in its container, and would not move: /store/rows. " in shop.move(first, second).stderr
+    shop.assert_complete(first)
+    moved = shop.move(first, second, options=["--leave-container-files"])
+    shop.assert_complete(second)
+    (image,) = re.findall(r"`docker image rm (\S+)` there deletes", moved.stdout)
+    assert first.docker("run", "--rm", image, "cat", "/store/rows").stdout == "row\n"
+
+    shop.write(SERVICES | {"web": {"labels": {"tulle.hosts": second.host.short}}})
+    shop.up(second)
+    shop.wait_known("web", first, second)
+    assert "`docker rm shop-web-1` deletes them" in shop.sh(first, "tulle project up").stderr
+    assert shop.running(first) == []
+    assert shop.sh(first, "docker cp shop-web-1:/store/rows - | tar -xO").stdout == "row\n"
 
 
 @pytest.mark.timeout(900)

@@ -26,7 +26,7 @@ def run(*words: str, check: bool = True, directory: str | None = None) -> subpro
 
 
 def inspect[Found](kind: str, names: Sequence[str], shape: type[Found]) -> list[Found]:
-    """The containers, images or volumes with these names. Those that do not exist are left out."""
+    """The containers, images, networks or volumes with these names. Those that do not exist are left out."""
     if not names:
         return []
     done = run("docker", kind, "inspect", "--", *names, check=False)
@@ -48,12 +48,57 @@ def require_local_engine() -> None:
 
 @cache
 def compose_command() -> tuple[str, ...]:
+    """Compose 1, which Debian 12 has, cannot print a project as JSON."""
+    state = "is missing"
     for words in (("docker", "compose"), ("docker-compose",)):
-        if shutil.which(words[0]) is not None:
-            done = run(*words, "version", "--short", check=False)
-            if not done.returncode and not done.stdout.startswith("1."):
+        if shutil.which(words[0]) and not (done := run(*words, "version", "--short", check=False)).returncode:
+            if not done.stdout.startswith("1."):
                 return words
-    raise UserError("Docker Compose 2 or later is missing; install Docker's Compose plugin")
+            state = f"{done.stdout.strip()} is too old"
+    raise UserError(
+        f"Docker Compose {state}; install version 2.26 or later, as in"
+        " https://docs.docker.com/compose/install/linux/"
+    )
+
+
+class _State(msgspec.Struct, frozen=True, rename="pascal"):
+    running: bool
+    started_at: str
+
+    @property
+    def has_run(self) -> bool:
+        return not self.started_at.startswith("0001-")
+
+
+class _ContainerMount(msgspec.Struct, frozen=True, rename="pascal"):
+    type: str
+    destination: str
+    source: str = ""
+    name: str = ""
+    writable: bool = msgspec.field(name="RW", default=True)
+
+
+class _Config(msgspec.Struct, frozen=True, rename="pascal"):
+    image: str
+    labels: dict[str, str] | None = None
+
+
+class Container(msgspec.Struct, frozen=True, rename="pascal"):
+    """A part of ``docker inspect``."""
+
+    id: str
+    name: str
+    image: str
+    state: _State
+    config: _Config
+    mounts: list[_ContainerMount] = []
+
+    @property
+    def shown(self) -> str:
+        return self.name.lstrip("/")
+
+    def label(self, key: str) -> str:
+        return (self.config.labels or {}).get(key, "")
 
 
 class DockerVolume(msgspec.Struct, frozen=True, rename="pascal"):
@@ -85,6 +130,7 @@ class ComposeService(msgspec.Struct, frozen=True):
     volumes: list[_Mount] = []
     volumes_from: list[str] = []
     depends_on: dict[str, _Dependency] = {}
+    networks: dict[str, object] = {}
     network_mode: str = ""
     ipc: str = ""
     pid: str = ""
@@ -102,12 +148,18 @@ class _Volume(msgspec.Struct, frozen=True):
     driver_opts: dict[str, str] = {}
 
 
+class _Network(msgspec.Struct, frozen=True):
+    name: str = ""
+    external: bool = False
+
+
 class Project(msgspec.Struct, frozen=True):
     """The output of ``docker compose config``, without what tulle does not need, such as secrets."""
 
     name: str
     services: dict[str, ComposeService] = {}
     volumes: dict[str, _Volume] = {}
+    networks: dict[str, _Network] = {}
 
     @classmethod
     def parse(cls, config: str) -> Project:
@@ -138,6 +190,10 @@ class Project(msgspec.Struct, frozen=True):
             )
             for name, service in self.services.items()
         ]
+
+    def external_networks(self, service: str) -> list[str]:
+        used = (self.networks.get(key, _Network()) for key in self.services[service].networks)
+        return [network.name for network in used if network.external]
 
     def _mount(self, mount: _Mount, existing: dict[str, DockerVolume]) -> MountSpec:
         if mount.type == "bind" or not mount.source:

@@ -11,7 +11,7 @@ import click
 from tulle.cli.interruptions import interruptible
 from tulle.cli.project.move_checks import megabytes
 from tulle.cli.project.move_host import MoveHost
-from tulle.cli.project.move_steps import Move, Undecided
+from tulle.cli.project.move_steps import Move, Undecided, container_files_refusal
 from tulle.cli.project.remote import Connection, Side, serve
 from tulle.cli.session import Session, inform, json_option, note, pass_session, say_result, text_output
 from tulle.errors import UserError
@@ -30,6 +30,11 @@ _PROJECT_NAME = re.compile(r"[a-z0-9][a-z0-9_-]*")
     default="",
     help="The project's directory on the target.  [default: that of its containers there, or of the source]",
 )
+@click.option(
+    "--leave-container-files",
+    is_flag=True,
+    help="Move even if the containers have files outside their volumes. An image on the source keeps them.",
+)
 @click.option("-y", "--yes", is_flag=True, help="Do not ask.")
 @json_option()
 @pass_session
@@ -40,6 +45,7 @@ def move(
     ssh_target: str,
     pull: bool,
     directory: str,
+    leave_container_files: bool,
     yes: bool,
     as_json: bool,
 ) -> None:
@@ -61,7 +67,9 @@ def move(
     here, ssh = Side(local), shlex.join(("ssh", ssh_target))
     copy_image = f"{ssh} docker save {{}} | docker load" if pull else f"docker save {{}} | {ssh} docker load"
     with Connection.to(ssh_target) as connection, connection.helper() as there, text_output(as_json):
-        steps = Move(*((there, here) if pull else (here, there)), project, service, inform)
+        steps = Move(
+            *((there, here) if pull else (here, there)), project, service, inform, leave_container_files
+        )
         source, target = steps.source.name, steps.target.name
         if steps.is_done:
             inform(f"{service} of {project} is on {target} already")
@@ -95,12 +103,22 @@ def _confirm(steps: Move, yes: bool) -> None:
     inform(f"{steps.source.name} will stop {', '.join(steps.leaving.containers)}")
     for item in steps.leaving.items:
         inform(f"{steps.target.name} will get {item.shown} ({megabytes(item.size)})")
+    can_ask = not yes and sys.stdin is not None and sys.stdin.isatty()
+    if steps.container_files and not (can_ask and _may_leave(steps)):
+        raise container_files_refusal(steps.container_files)
     if yes:
         return
-    if sys.stdin is None or not sys.stdin.isatty():
+    if not can_ask:
         raise UserError("nothing was changed; add --yes to move without a question")
     if not click.confirm("continue?", err=True):
         raise UserError("nothing was changed")
+
+
+def _may_leave(steps: Move) -> bool:
+    for name, paths in steps.container_files.items():
+        note(f"{name} has files that are only in its container: {', '.join(paths)}")
+    question = f"start without these files, and keep them in an image on {steps.source.name}?"
+    return click.confirm(question, err=True)
 
 
 def _recover(steps: Move, local: MoveHost, to_source: Connection | None) -> str:

@@ -14,12 +14,14 @@ import msgspec
 from msgspec import structs
 
 from tulle.cli.project import docker, file_tree
+from tulle.cli.project.docker import Container
 from tulle.cli.project.move_values import Image, Item, Location, Service, Source, Target
+from tulle.control_characters import shell_word
 from tulle.errors import UserError
 from tulle.host.containers.local_data import has_files
 from tulle.host.system.paths import path_exists
 from tulle.resources.containers.compose_spec import Member, MountedData, MountSpec
-from tulle.resources.containers.data_stores import is_data_directory, is_data_store, is_scratch
+from tulle.resources.containers.data_stores import is_scratch
 from tulle.resources.containers.host_label import is_listed
 from tulle.resources.containers.record import Storage
 from tulle.resources.labels import HOSTS, PROJECT, REPLICATED, SERVICE
@@ -32,47 +34,6 @@ _DEFAULT_FILES = {
     for override in ("", ".override")
     for suffix in ("yaml", "yml")
 }
-
-
-class _State(msgspec.Struct, frozen=True, rename="pascal"):
-    running: bool
-    started_at: str
-
-    @property
-    def has_run(self) -> bool:
-        return not self.started_at.startswith("0001-")
-
-
-class _Mount(msgspec.Struct, frozen=True, rename="pascal"):
-    type: str
-    destination: str
-    source: str = ""
-    name: str = ""
-    writable: bool = msgspec.field(name="RW", default=True)
-
-
-class _Config(msgspec.Struct, frozen=True, rename="pascal"):
-    image: str
-    labels: dict[str, str] | None = None
-    exposed_ports: dict[str, object] | None = None
-
-
-class Container(msgspec.Struct, frozen=True, rename="pascal"):
-    """A part of ``docker inspect``."""
-
-    id: str
-    name: str
-    image: str
-    state: _State
-    config: _Config
-    mounts: list[_Mount] = []
-
-    @property
-    def shown(self) -> str:
-        return self.name.lstrip("/")
-
-    def label(self, key: str) -> str:
-        return (self.config.labels or {}).get(key, "")
 
 
 class _Image(msgspec.Struct, frozen=True, rename="pascal"):
@@ -105,9 +66,8 @@ def survey_source(project: str, members: Sequence[Member]) -> Source:
         if member.is_replicated and not all(mount.is_read_only for mount in member.mounts):
             raise UserError(
                 f"{member.service} has the label {REPLICATED}, so each host has its own data; start it on the"
-                f" target with `tulle project up {member.service}` instead"
+                f" target with `tulle project up {shell_word(member.service)}` instead"
             )
-        _require_data_mount(member.service, containers[member.id])
     check_anonymous_volumes(members)
     location = _location_of(containers[members[0].id])
     if not os.path.isdir(location.directory):
@@ -150,18 +110,6 @@ def survey_source(project: str, members: Sequence[Member]) -> Source:
     )
 
 
-def _require_data_mount(service: str, container: Container) -> None:
-    """A data store with a mount only for its logs or settings would lose its data with its container."""
-    numbers = (port.partition("/")[0] for port in container.config.exposed_ports or ())
-    if is_data_store(container.config.image, map(int, filter(str.isdecimal, numbers))) and not any(
-        mount.writable and is_data_directory(mount.destination) for mount in container.mounts
-    ):
-        raise UserError(
-            f"{service} has no volume at a data directory such as /data or /var/lib/NAME, so its data may be"
-            " only in its container; back it up, give it a named volume there, and restore its data first"
-        )
-
-
 def check_anonymous_volumes(members: Sequence[Member]) -> None:
     """Only an empty one may stay behind, as that of a backup sidecar with the database's image."""
     for member in members:
@@ -170,7 +118,8 @@ def check_anonymous_volumes(members: Sequence[Member]) -> None:
             if is_anonymous and (not mount.source or has_files(mount.source)):
                 raise UserError(
                     f"{member.service} has data that is only in its container ({mount.volume.shown}); give it"
-                    " a named volume, and restore its data there first"
+                    " a named volume, and restore its data there first. If it is only a cache, remove its"
+                    f" container, and run `tulle project up {shell_word(member.service)}` on the target"
                 )
 
 
@@ -247,6 +196,9 @@ def survey_target(source: Source, directory: str) -> Target:
     for spec in (spec for spec in defined.specs() if spec.name in source.services):
         if defined.services[spec.name].is_scaled_to_zero:
             raise UserError(f"the Compose file scales {spec.name} to 0; remove that setting")
+        for network in defined.external_networks(spec.name):
+            if not docker.inspect("network", [network], object):
+                raise UserError(f"{spec.name} needs the external network {network}; create it first")
         for mount in spec.mounts:
             if any(item.volume == mount.volume != "" for item in source.items) and (
                 mount.options or mount.driver not in ("", "local")

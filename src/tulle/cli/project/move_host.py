@@ -14,7 +14,7 @@ from pathlib import Path
 import msgspec
 
 from tulle.api.client import Client
-from tulle.cli.project import docker, file_tree, move_checks
+from tulle.cli.project import container_files, docker, file_tree, move_checks
 from tulle.cli.project.move_values import Item, Journal, Location, Source, Target
 from tulle.errors import UserError
 from tulle.host.containers.local_data import has_files
@@ -37,6 +37,8 @@ class MoveHost:
         self._paths: list[str] = []
         """Where this host has each item."""
         self._staged: list[str] = []
+        self._images: list[str] = []
+        """They have the files of the removed containers."""
 
     def enter(self, project: str, service: str) -> Group:
         """Exclude other moves of the project until this process exits."""
@@ -91,10 +93,20 @@ class MoveHost:
 
     # -- containers ------------------------------------------------------------------------------------------
 
+    def _containers(self) -> list[docker.Container]:
+        return docker.inspect("container", [each.id for each in self.group().members], docker.Container)
+
+    def container_files(self, accepted: dict[str, list[str]]) -> dict[str, list[str]]:
+        """By container name, the paths outside its mounts that may have data, except the accepted ones."""
+        found = {
+            each.shown: container_files.possible_data(each, accepted.get(each.shown, ()))
+            for each in self._containers()
+        }
+        return {name: paths for name, paths in found.items() if paths}
+
     def running(self) -> list[str]:
         """The IDs of the moving services' running containers, the most recently started one first."""
-        found = docker.inspect("container", [each.id for each in self.group().members], move_checks.Container)
-        found.sort(key=lambda each: each.state.started_at, reverse=True)
+        found = sorted(self._containers(), key=lambda each: each.state.started_at, reverse=True)
         return [each.id for each in found if each.state.running]
 
     def stop(self) -> None:
@@ -107,7 +119,7 @@ class MoveHost:
         move_checks.check_anonymous_volumes(self.group().members)
 
     def start_again(self, containers: list[str]) -> None:
-        found = docker.inspect("container", containers, move_checks.Container)
+        found = docker.inspect("container", containers, docker.Container)
         for container in sorted(found, key=lambda each: each.state.started_at):
             docker.run("docker", "start", container.id)
 
@@ -116,9 +128,11 @@ class MoveHost:
         docker.run(*move_checks.compose_words(self._location), *up, directory=self._location.directory)
 
     def remove_containers(self) -> None:
-        """Otherwise a restart policy could start them with the outdated copy. Their volumes stay."""
-        if containers := [member.id for member in self.group().members]:
-            docker.run("docker", "rm", *containers)
+        """Otherwise a restart policy could start them with the outdated copy. Their volumes stay, and their
+        other files stay in images."""
+        if containers := self._containers():
+            self._images = list(filter(None, map(container_files.preserve, containers)))
+            docker.run("docker", "rm", *(container.id for container in containers))
 
     def stamp(self) -> str:
         """Differs after a container has used the data, or after any write. Empty while it is in use."""
@@ -184,6 +198,7 @@ class MoveHost:
         """Put the verified copies in place. Returns a line for each old copy that was set aside."""
         if users := self.users():
             raise UserError(f"{users[0]} uses the data that would be replaced; stop that container")
+        self.write_journal(None)  # a killed move away from this host may have left one
         lines = []
         for item, path, staged in zip(self._items, self._paths, self._staged, strict=True):
             if os.path.isdir(path) and os.listdir(path):
@@ -220,7 +235,8 @@ class MoveHost:
 
     def deletions(self) -> list[str]:
         """The commands that delete this host's copy."""
-        return [_deletion(item.volume, path) for item, path in zip(self._items, self._paths, strict=True)]
+        items = [_deletion(item.volume, path) for item, path in zip(self._items, self._paths, strict=True)]
+        return items + [f"docker image rm {image}" for image in self._images]
 
 
 def _content(path: str) -> str:

@@ -21,7 +21,9 @@ from tulle.cli.project.move_checks import megabytes
 from tulle.cli.project.move_host import MoveHost
 from tulle.cli.project.move_values import Item, Journal
 from tulle.cli.project.remote import Side
+from tulle.control_characters import shell_word
 from tulle.errors import UserError
+from tulle.names.short_names import some_of
 
 MAX_COPIES = 3
 GOSSIP_TIMEOUT = 60.0
@@ -33,13 +35,30 @@ class Undecided(UserError):
     """Only a user can say which host has the right data."""
 
 
+def container_files_refusal(files: dict[str, list[str]]) -> UserError:
+    name, paths = min(files.items())
+    return UserError(
+        f"{name} has files that are only in its container, and would not move: {some_of(paths)}. If they are"
+        " data, copy them into a named volume first; otherwise, add --leave-container-files"
+    )
+
+
 class Move:
-    """Creating it checks both hosts, and changes nothing. ``show`` prints a line about the progress."""
+    """Creating it checks both hosts, and changes nothing. ``show`` prints a line about the progress.
+
+    ``leaves_files``: the services may move without any files that are only in their containers.
+    """
 
     def __init__(
-        self, source: Side, target: Side, project: str, service: str, show: Callable[[str], None]
+        self,
+        source: Side,
+        target: Side,
+        project: str,
+        service: str,
+        show: Callable[[str], None],
+        leaves_files: bool = False,
     ) -> None:
-        self.source, self.target, self._show = source, target, show
+        self.source, self.target, self._show, self._leaves_files = source, target, show, leaves_files
         ours = source.call(MoveHost.enter, project, service)
         source.name = ours.host
         theirs = target.call(MoveHost.enter, project, service)
@@ -70,11 +89,13 @@ class Move:
                 f"{source.name} does not own all data of {', '.join(self.services)}; `tulle project ls` lists"
                 " the owners"
             )
-        self._claim_command = f"tulle project claim {project} {' '.join(self._claimed)}"
+        self._claim_command = f"tulle project claim {project} {' '.join(map(shell_word, self._claimed))}"
         self.has_moved = self._owners == {theirs.peer}
         """Whether the target has the claim, or may have it."""
         if not self.has_moved:
             move_checks.check_ownership(ours.members)
+        self.container_files: dict[str, list[str]] = {}
+        """The files that ``check`` has found in each container. ``run`` leaves them, but refuses others."""
         self.set_aside: list[str] = []
         self.stopped: list[str] = []
         """The containers that this command has stopped."""
@@ -103,7 +124,11 @@ class Move:
                         f"{path} has no files on {self.target.name}; it is only read, so copy it there first"
                     )
             self._compare_files()
+            self.container_files = self._new_container_files()
         return arriving.warnings
+
+    def _new_container_files(self) -> dict[str, list[str]]:
+        return {} if self._leaves_files else self.source.call(MoveHost.container_files, self.container_files)
 
     def _compare_files(self) -> None:
         """A single file, or a directory such as /etc/letsencrypt, is not claimed, but may be data."""
@@ -142,6 +167,8 @@ class Move:
         if not (stamp := source.call(MoveHost.stamp)):
             return None
         source.call(MoveHost.check_stopped)
+        if files := self._new_container_files():
+            raise container_files_refusal(files)
         self._compare_files()
         for index, item in enumerate(self.leaving.items):
             target.receive(index, self._with_progress(item, source.send(index)))

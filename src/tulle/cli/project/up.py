@@ -11,10 +11,11 @@ from typing import NamedTuple
 import click
 import msgspec
 
-from tulle.cli.project import docker
+from tulle.cli.project import container_files, docker
 from tulle.cli.session import Session, json_option, note, pass_session, say, say_json, say_table, text_output
 from tulle.errors import UserError
 from tulle.host.system.paths import path_exists
+from tulle.names.short_names import some_of
 from tulle.resources.containers.compose_spec import PlacementBody
 from tulle.resources.containers.placement import Plan
 
@@ -207,7 +208,7 @@ def _show(plan: Plan, unscaled: Sequence[str], command: Sequence[str], dry_run: 
         say("no service belongs to this host")
     if dry_run:
         for replica in plan.remove:
-            say(f"would remove {replica.name}, because {replica.service} is ready on another host")
+            say(f"would stop {replica.name}, because {replica.service} is ready on another host")
         if command:
             say(shlex.join(command))
 
@@ -215,8 +216,18 @@ def _show(plan: Plan, unscaled: Sequence[str], command: Sequence[str], dry_run: 
 def _remove_replaced(session: Session, body: PlacementBody, selected: Sequence[str]) -> list[str]:
     """Asks again, because the other host's replica may have failed while Compose ran."""
     replicas = _placement(session, msgspec.structs.replace(body, preview=True), selected).remove
+    removed = []
     for replica in replicas:
         docker.run("docker", "stop", replica.id)
-        docker.run("docker", "rm", replica.id)
-        note(f"removed {replica.name}, because {replica.service} is ready on another host")
-    return [replica.name for replica in replicas]
+        reason = f"because {replica.service} is ready on another host"
+        found = docker.inspect("container", [replica.id], docker.Container)
+        if paths := [path for container in found for path in container_files.possible_data(container)]:
+            note(
+                f"stopped {replica.name}, {reason}. It has files in {some_of(paths)};"
+                f" `docker rm {replica.name}` deletes them"
+            )
+        else:
+            docker.run("docker", "rm", replica.id)
+            note(f"removed {replica.name}, {reason}")
+            removed.append(replica.name)
+    return removed

@@ -11,7 +11,7 @@ import msgspec
 import pytest
 
 from tulle.api.client import Client
-from tulle.cli.project import docker
+from tulle.cli.project import container_files, docker
 from tulle.cli.project.move_host import MoveHost
 from tulle.cli.project.move_steps import Move
 from tulle.cli.project.remote import Side
@@ -27,9 +27,12 @@ class Shop:
     """h1 runs the service db and owns it. h2 has the same Compose file."""
 
     def __init__(self, root: Path) -> None:
-        self.root, self.image, self.port = root, "application", 80
+        self.root, self.image = root, "application"
         self.mounts: list[DataMount] = []
         self.data: list[MountedData] = []
+        self.written: list[str] = []
+        """The container's own files, and directories with a final slash."""
+        self.networks: dict[str, object] = {}
         self.on_stop: Callable[[], object] = lambda: None
         for host in ("h1", "h2"):
             (root / host).mkdir()
@@ -73,7 +76,12 @@ class Shop:
             case "image", "inspect":
                 output = '[{"Id": "image"}]'
             case "compose", "-p":
-                output = json.dumps({"name": "shop", "services": {"db": self._service()}})
+                output = json.dumps(
+                    {"name": "shop", "services": {"db": self._service()}, "networks": self.networks}
+                )
+            case "diff", _:
+                paths = {each for path in map(Path, self.written) for each in (path, *path.parents[:-1])}
+                output = "".join(f"A {path}\n" for path in paths)
             case "stop", _:
                 self.on_stop()
         return subprocess.CompletedProcess(words, 0, output, "")
@@ -85,7 +93,7 @@ class Shop:
             "Name": "/shop-db-1",
             "Image": "image",
             "State": {"Running": True, "StartedAt": "2027-01-01"},
-            "Config": {"Image": self.image, "Labels": labels, "ExposedPorts": {f"{self.port}/tcp": {}}},
+            "Config": {"Image": self.image, "Labels": labels},
             "Mounts": [
                 {
                     "Type": "volume" if each.volume else "bind",
@@ -109,7 +117,7 @@ class Shop:
             for each in self.mounts
             if not each.volume
         ]
-        return {"image": self.image, "volumes": volumes}
+        return {"image": self.image, "volumes": volumes, "networks": dict.fromkeys(self.networks)}
 
 
 @pytest.fixture
@@ -117,34 +125,44 @@ def shop(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Shop:
     shop = Shop(tmp_path)
     monkeypatch.setattr(docker, "run", shop.docker)
     monkeypatch.setattr(docker, "compose_command", lambda: ("docker", "compose"))
+    monkeypatch.setattr(container_files, "_has_content", lambda _, path: str(path) in shop.written)
     monkeypatch.setattr("os.geteuid", lambda: 0)
     monkeypatch.setattr("fcntl.flock", lambda descriptor, _operation: os.close(descriptor))
     return shop
 
 
 @pytest.mark.parametrize(
-    ("image", "port", "other", "data"),
+    ("written", "reported"),
     [
-        ("elasticsearch:9", 9200, "/usr/share/elasticsearch/logs", "/usr/share/elasticsearch/data"),
-        ("redis:8", 6379, "/usr/local/etc/redis", "/data"),
-        ("bitnami/postgresql", 5432, "/docker-entrypoint-initdb.d", "/bitnami/postgresql"),
-        ("mysql", 3306, "/var/log/mysql", "/var/lib/mysql"),
+        ("/var/lib/store/a/1 /var/lib/store/b/2 /app.db", "/app.db /var/lib/store"),
+        ("/tmp/kafka-logs/0.log", "/tmp/kafka-logs/0.log"),
+        ("/run/app/pid /tmp/lock /var/log/app/1 /app/__pycache__/a.pyc /data/rows /empty/", ""),
     ],
 )
-def test_a_data_store_needs_a_mount_for_its_data(
-    shop: Shop, image: str, port: int, other: str, data: str
+def test_files_outside_the_mounts_are_found_whatever_the_image(
+    shop: Shop, written: str, reported: str
 ) -> None:
-    shop.mount("other", other)
-    shop.check()
-    shop.image, shop.port = image, port
-    with pytest.raises(UserError, match="db has no volume at a data directory"):
+    shop.mount("data", "/data")
+    shop.written = written.split()
+    assert shop.check().container_files.get("shop-db-1", []) == reported.split()
+
+
+def test_only_the_files_that_the_user_has_seen_stay_behind(shop: Shop) -> None:
+    shop.written = ["/root/.history"]
+    shop.on_stop = lambda: shop.written.append("/store/snapshot")
+    move = shop.check()
+    with pytest.raises(UserError, match=r"would not move: /store/snapshot\. "):
+        move.run()
+    assert (move.has_moved, move.stopped) == (False, ["id"])
+
+
+def test_an_external_network_must_exist_on_the_target(shop: Shop) -> None:
+    shop.networks = {"proxy": {"name": "traefik", "external": True}}
+    with pytest.raises(UserError, match="db needs the external network traefik"):
         shop.check()
-    shop.mount("data", data)
-    assert [item.directory for item in shop.check().leaving.items] == ["data", "other"]
 
 
 def test_a_snapshot_that_the_stop_writes_to_an_anonymous_volume_is_not_left_behind(shop: Shop) -> None:
-    shop.image, shop.port = "redis:7", 6379
     shop.on_stop = (shop.mount("anonymous", "/data", volume="a" * 64) / "dump.rdb").touch
     move = shop.check()
     with pytest.raises(UserError, match="db has data that is only in its container"):

@@ -7,6 +7,7 @@ import pytest
 
 from tulle.cli.project import docker
 from tulle.cli.project.up import Arguments, project_directory
+from tulle.errors import UserError
 
 
 @pytest.mark.parametrize(
@@ -26,6 +27,14 @@ def test_the_command(typed: str, command: str, monkeypatch: pytest.MonkeyPatch) 
 def test_what_could_delete_data_or_cannot_work_is_refused(typed: str) -> None:
     with pytest.raises(click.UsageError):
         Arguments.parse(typed.split())
+
+
+def test_compose_1_is_called_too_old(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    (program := tmp_path / "docker-compose").write_text("#!/bin/sh\necho 1.29.2\n")
+    program.chmod(0o755)
+    monkeypatch.setenv("PATH", str(tmp_path))
+    with pytest.raises(UserError, match=r"Compose 1\.29\.2 is too old; install version 2\.26"):
+        docker.compose_command.__wrapped__()
 
 
 def test_the_projects_directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
