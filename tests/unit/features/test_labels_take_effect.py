@@ -263,6 +263,7 @@ def test_a_container_in_the_network_of_another_is_not_told_to_connect() -> None:
         ("shop-db-1", ("ab" * 32,), {}, True),
         ("shop-db-1", ("/srv/shop/data",), {}, True),
         ("shop-db-1", (), {}, False),
+        ("database", (), {"tulle.hosts": "*"}, False),
         ("database", ("shop_data",), {REPLICATED: "true"}, False),
         ("task", ("shop_data",), {"com.docker.compose.oneoff": "True"}, False),
     ],

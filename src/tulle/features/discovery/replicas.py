@@ -9,11 +9,11 @@ import re
 from collections.abc import Callable, Sequence
 
 from tulle.control_characters import shell_word
-from tulle.core.containers.inventory import ContainerInfo
+from tulle.core.containers.inventory import ContainerInfo, Runtime
 from tulle.names.short_names import some_of
 from tulle.networks.container_reference import is_engine_id
 from tulle.networks.endpoints import Endpoint
-from tulle.resources.labels import REPLICATED
+from tulle.resources.labels import HOSTS, REPLICATED
 from tulle.resources.unapplied import RECREATE, Unapplied, label_of
 
 
@@ -34,6 +34,8 @@ def unintended_replicas(
         return [Unapplied(subject, reason, f"write true or false, and {RECREATE}")]
     if replicated or not labels.project or labels.one_off:
         return []
+    if HOSTS in labels.own and not container.data:  # the user has chosen its hosts
+        return []
     # Without a container_name, Compose calls a container PROJECT-SERVICE-NUMBER.
     parts = (re.escape(labels.project), re.escape(labels.service), r"\d+\Z")
     if not re.search("[-_]".join(parts), container.name, re.IGNORECASE):
@@ -46,10 +48,15 @@ def unintended_replicas(
     hosts = {host for name in names for endpoint in endpoints for host in elsewhere(name, endpoint)}
     if not hosts:
         return []
-    remedy = f"run `docker compose up -d --scale {shell_word(labels.service)}=0` on all hosts but one"
-    if container.data:
-        project, service = shell_word(labels.project), shell_word(labels.service)
-        remedy += f", and `tulle project claim {project} {service}` on the host with its data"
+    project, service = shell_word(labels.project), shell_word(labels.service)
+    if container.data:  # removing a container would abandon its anonymous volumes
+        remedy = (
+            f"run `tulle project claim {project} {service}` on the host with its data, and stop it elsewhere"
+        )
+    else:
+        remedy = f"run `{container.runtime} compose rm -sf {service}` on all hosts but one"
+    if container.runtime is Runtime.DOCKER:
+        remedy += ", and use `tulle project up` from then on"
     return [
         Unapplied(
             f"the service {labels.service} of {labels.project}",

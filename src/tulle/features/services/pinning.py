@@ -7,6 +7,7 @@ it.
 
 from collections.abc import Iterator
 
+from tulle.control_characters import shell_word
 from tulle.core.containers.inventory import ContainerInfo
 from tulle.features.claims.refusals import project_up
 from tulle.features.services.directory import Directory
@@ -53,7 +54,7 @@ class Pinning:
             listed = some_of(name[:80] for name in names_in(labels.own[HOSTS])) or "nothing"
             return f"it lists {listed}, so correct it with the names in `tulle host ls`"
         if self._owns_data(container):
-            command = f"tulle project move {labels.project} {labels.service} SSH_TARGET"
+            command = f"tulle project move {shell_word(labels.project)} {shell_word(labels.service)} SSH_TARGET"
             return f"this host has its data, so run `{command}`, or change the label"
         return "run `tulle project up` on a listed host, and then here"
 

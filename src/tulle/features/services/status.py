@@ -6,6 +6,7 @@ job and a service that a user has stopped are not problems.
 
 from collections.abc import Iterable, Iterator
 
+from tulle.control_characters import shell_word
 from tulle.core.containers.inventory import ContainerInfo
 from tulle.features.services.directory import Directory
 from tulle.mesh.peername import PeerName, format_name
@@ -61,8 +62,8 @@ class SingleServices:
                     Code.SERVICE_DUPLICATED,
                     f"the service {service} of {project} was started on {names}, which did not know of each"
                     " other",
-                    f"remove it on all hosts but one with `docker compose rm -sf {service}`, or list its"
-                    f" hosts in the label {HOSTS}",
+                    f"remove it on all hosts but one with `docker compose rm -sf {shell_word(service)}`,"
+                    f" or list its hosts in the label {HOSTS}",
                     topic=f"{project} {service}",
                 )
 
@@ -98,7 +99,8 @@ class ServiceStatus:
             replicas = [replica for replica in down if replica.service == service]
             if hosts := {replica.host for replica in replicas if replica.runs}:
                 names = some_of(sorted(self._directory.host(host).name for host in hosts))
-                remedy = f"bring {names} back, or start it on another host with `tulle project up {service}`"
+                command = f"tulle project up {shell_word(service)}"
+                remedy = f"bring {names} back, or start it on another host with `{command}`"
                 if self._directory.owners(project).of_service(service):
                     remedy = f"bring {names} back, which has its data"
                 facts = f"its host {names} is unreachable"
@@ -106,7 +108,10 @@ class ServiceStatus:
             elif crashed := [replica.name for replica in replicas if replica.has_failed]:
                 facts = f"its container {crashed[0]} has exited with an error"
                 yield _problem(
-                    project, service, facts, f"read `docker logs {crashed[0]}`, and start it again"
+                    project,
+                    service,
+                    facts,
+                    f"read `docker logs {shell_word(crashed[0])}`, and start it again",
                 )
         owned = {claim.service for claim in self._directory.data_claims(project) if claim.host == self._me}
         if missing := owned - running - {replica.service for replica in down if replica.host == self._me}:
@@ -114,7 +119,7 @@ class ServiceStatus:
             for service in sorted(missing):
                 remedy = (
                     "run `tulle project up` in the project's directory; or, if the service is no longer"
-                    f" needed, `tulle project release {project} {service}`"
+                    f" needed, `tulle project release {shell_word(project)} {shell_word(service)}`"
                 )
                 yield _problem(project, service, "this host has its data, but no container", remedy)
 

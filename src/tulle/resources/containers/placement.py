@@ -19,6 +19,7 @@ from enum import StrEnum
 
 import msgspec
 
+from tulle.control_characters import shell_word
 from tulle.errors import UserError
 from tulle.mesh.peername import PeerName
 from tulle.resources.containers.claims import covers
@@ -208,15 +209,17 @@ class _Planner:
         return {}
 
     def _undecided(self, facts: str, service: str) -> _Decision:
-        command = f"tulle project claim {self._cluster.project} {service}"
+        command = f"tulle project claim {shell_word(self._cluster.project)} {shell_word(service)}"
         return _Decision(set(), Rule.UNDECIDED, f"{facts}; run `{command}` on the host with the right data")
 
     def _contradiction(self, service: Service, hosts: Set[PeerName]) -> UserError:
-        owner = self._names(hosts)[0]
+        owner, subject = (
+            self._names(hosts)[0],
+            f"{shell_word(self._cluster.project)} {shell_word(service.name)}",
+        )
         return UserError(
             f"the data of {service.name} is on {owner}, which its label {HOSTS} does not list; remove the"
-            f" label, or run `tulle project move {self._cluster.project} {service.name} SSH_TARGET` on"
-            f" {owner}",
+            f" label, or run `tulle project move {subject} SSH_TARGET` on {owner}",
             409,
         )
 
@@ -263,6 +266,8 @@ class _Planner:
         notes = [decision.reason.removesuffix(f" of {service.name}")]
         if decision.rule in (Rule.STAYS, Rule.NAMED) and len(decision.hosts) > 1:
             notes.append(f"on several hosts without the label {HOSTS}")
+        if decision.rule is Rule.NEW and self._me not in decision.hosts:
+            notes.append("run this command there")
         if absent := self._names(host for host in decision.hosts if not self._hosts[host].connected):
             notes.append(f"{' and '.join(absent)} {'is' if len(absent) == 1 else 'are'} unreachable")
         for job in service.jobs if self._me in decision.hosts else ():
