@@ -33,7 +33,7 @@ STAND_INS = {
     "scp": "true",
     "mkdir": "true",
     "cd": "true",
-    "tulle project up": "docker compose up -d",  # tests/systems/compose has the current Compose that it needs
+    "tulle project up": "docker compose up -d --no-deps",  # it needs Compose 2, as in tests/systems
 }
 """What begins with these needs a whole system, SSH or a home."""
 IMAGES = {"nginx": 80, "alpine": 80, "postgres:17": 5432, "adminer": 8080}
@@ -147,7 +147,7 @@ def test_every_command_works_as_typed(
             if "DB_PASSWORD=" in command:  # the reader copies it
                 shutil.copy(hosts[0].directory / "shop/.env", hosts[1].directory / "shop")
     services = [engine.docker("ps", "--all", "--format={{.Image}}").stdout.split() for engine in made]
-    assert services == [["postgres:17"], ["adminer"]]
+    assert list(map(sorted, services)) == [["adminer"] * (page == "README.md") + ["postgres:17"], ["adminer"]]
     if page == "README.md":
         query = "wget", "-qO-", "http://db:5432/hostname"
         db_name = made[0].inspect("shop_db_1")["Config"]["Hostname"]

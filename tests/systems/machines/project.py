@@ -37,7 +37,7 @@ class Project:
 
     def install(self, package: Path, init: str = readme_command("tulle init")) -> None:
         self.first.write(f"build/{package.name}", package.read_bytes())
-        for command in (readme_command("apt install"), init, readme_command("tulle host add")):
+        for command in (f"apt install ./build/{package.name}", init, readme_command("tulle host add")):
             self.first.sh(command)
         self.first.sh("rm -r build")
         self.is_installed = True
