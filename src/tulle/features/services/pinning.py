@@ -54,7 +54,8 @@ class Pinning:
             listed = some_of(name[:80] for name in names_in(labels.own[HOSTS])) or "nothing"
             return f"it lists {listed}, so correct it with the names in `tulle host ls`"
         if self._owns_data(container):
-            command = f"tulle project move {shell_word(labels.project)} {shell_word(labels.service)} SSH_TARGET"
+            subject = f"{shell_word(labels.project)} {shell_word(labels.service)}"
+            command = f"tulle project move {subject} SSH_TARGET"
             return f"this host has its data, so run `{command}`, or change the label"
         return "run `tulle project up` on a listed host, and then here"
 
