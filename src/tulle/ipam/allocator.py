@@ -34,7 +34,7 @@ from tulle.ipam.pending_requests import PendingRequests, check_subnet
 from tulle.ipam.prefetch import Prefetch
 from tulle.ipam.rebalancer import Rebalancer
 from tulle.ipam.reclaim import Reclaimer
-from tulle.ipam.requests import Allocate, Claim, Prime, Request
+from tulle.ipam.requests import AddressClaim, Allocate, Prime, Request
 from tulle.ipam.required_settings import required_settings
 from tulle.ipam.resume import resume
 from tulle.ipam.ring import Ring
@@ -136,7 +136,7 @@ class Allocator:
             self._journal.refuse(ticket, problem)
             return
         interface = IPv4Interface((int(address), prefixlen))
-        self._begin_request(ticket, Claim(ident, interface, in_use, inherited), now)
+        self._begin_request(ticket, AddressClaim(ident, interface, in_use, inherited), now)
 
     def prime(self, ticket: int, now: Instant) -> None:
         """Wait until there is a ring, and start the IPAM bootstrap if needed. Done(None)."""

@@ -4,8 +4,8 @@ A request waits for the IPAM bootstrap, for ``startup_grace``, or for space from
 fails only when every owner has denied space, so it keeps waiting while an owner is unreachable. Allocating is
 idempotent: a holder that already has an address in the subnet gets that address again.
 
-``Allocate`` asks for any address of a subnet, ``Claim`` for a given address, and ``Prime`` only waits for the
-ring. ``wanted`` is the range of addresses that would satisfy a request.
+``Allocate`` asks for any address of a subnet, ``AddressClaim`` for a given address, and ``Prime`` only waits
+for the ring. ``wanted`` is the range of addresses that would satisfy a request.
 """
 
 import math
@@ -17,7 +17,7 @@ from tulle.ipam.config import host_range
 from tulle.ipam.directory import Directory
 from tulle.ipam.journal import Journal
 from tulle.ipam.owned_ranges import OwnedRanges
-from tulle.ipam.requests import Allocate, Claim, Prime, Request
+from tulle.ipam.requests import AddressClaim, Allocate, Prime, Request
 from tulle.ipam.space_requests import SpaceRequests
 
 OWNER_TIMEOUT = 3.0
@@ -68,12 +68,12 @@ class PendingRequests:
     @property
     def in_use(self) -> frozenset[int]:
         """Addresses that containers here have already and that are still being claimed for them."""
-        claims = (request for request in self.waiting.values() if isinstance(request, Claim))
+        claims = (request for request in self.waiting.values() if isinstance(request, AddressClaim))
         return frozenset(int(claim.interface) for claim in claims if claim.in_use)
 
     def claimant(self, address: int) -> str | None:
         """The container that has the address already, while it is still being claimed for it."""
-        claims = (request for request in self.waiting.values() if isinstance(request, Claim))
+        claims = (request for request in self.waiting.values() if isinstance(request, AddressClaim))
         return next(
             (claim.ident for claim in claims if claim.in_use and int(claim.interface) == address), None
         )
@@ -106,7 +106,7 @@ class PendingRequests:
         match request:
             case Allocate():
                 return self._allocate(ticket, request, now)
-            case Claim():
+            case AddressClaim():
                 return self._claim(ticket, request, now)
             case Prime():
                 if self._owned.has_ring:
@@ -118,7 +118,7 @@ class PendingRequests:
         owned = self._owned
         return owned.has_ring and owned.startup_grace.is_over(now) and now.mono < self._lease_end
 
-    def _explain(self, ticket: int, request: Allocate | Claim, now: Instant) -> None:
+    def _explain(self, ticket: int, request: Allocate | AddressClaim, now: Instant) -> None:
         """Log why a request waits, if it needs a peer that cannot be reached, and later what to do."""
         away = self._space_requests.unreachable_owners(request.wanted, self._owned.ring)
         advice = self._directory.absences.advice(away, now.mono)
@@ -147,7 +147,7 @@ class PendingRequests:
         self._journal.refuse(ticket, self._exhausted(request))
         return True
 
-    def _claim(self, ticket: int, request: Claim, now: Instant) -> bool:
+    def _claim(self, ticket: int, request: AddressClaim, now: Instant) -> bool:
         address = int(request.interface)
         holder = self._owned.allocations.holder(address)
         if holder is not None and holder != request.ident:
@@ -160,13 +160,13 @@ class PendingRequests:
                 return self._claim_elsewhere(ticket, request, now)
         return self._assign(ticket, request, request.interface)
 
-    def _assign(self, ticket: int, request: Allocate | Claim, interface: IPv4Interface) -> bool:
+    def _assign(self, ticket: int, request: Allocate | AddressClaim, interface: IPv4Interface) -> bool:
         self._owned.assign(request.ident, interface)
         self._space_requests.fulfilled(request.wanted)
         self._journal.answer(ticket, interface)
         return True
 
-    def _claim_elsewhere(self, ticket: int, request: Claim, now: Instant) -> bool:
+    def _claim_elsewhere(self, ticket: int, request: AddressClaim, now: Instant) -> bool:
         """Handle a claim of an address that another peer owns."""
         owner = self._owned.ring.owner(int(request.interface))
         if request.in_use and (self._owned.is_ephemeral or owner in self._directory.ephemeral.known):
@@ -204,7 +204,7 @@ class PendingRequests:
         )
 
 
-def _taken(request: Claim, holder: str) -> UserError:
+def _taken(request: AddressClaim, holder: str) -> UserError:
     return UserError(
         f"unable to claim {request.interface} for {request.ident}: {holder} on this host has the address", 409
     )

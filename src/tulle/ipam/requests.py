@@ -23,7 +23,7 @@ class Allocate(msgspec.Struct, frozen=True):
         return host_range(self.subnet)
 
 
-class Claim(msgspec.Struct, frozen=True):
+class AddressClaim(msgspec.Struct, frozen=True):
     """Claim this address for ``ident``. ``in_use``: the container had it before this daemon started.
 
     ``inherited``: another container on this host had it until now, so it is free even if the peer that owns
@@ -48,4 +48,4 @@ class Prime(msgspec.Struct, frozen=True):
     """Wait until IPAM is bootstrapped, so that there is a ring."""
 
 
-Request = Allocate | Claim | Prime
+Request = Allocate | AddressClaim | Prime

@@ -10,7 +10,7 @@ from tulle.ipam.election import Election
 from tulle.ipam.owned_ranges import OwnedRanges
 from tulle.ipam.pending_requests import PendingRequests
 from tulle.ipam.reclaim import Reclaimer
-from tulle.ipam.requests import Allocate, Claim
+from tulle.ipam.requests import AddressClaim, Allocate
 from tulle.mesh.peername import UNKNOWN_PEER, PeerName
 
 
@@ -54,7 +54,7 @@ class IpamStatus(msgspec.Struct, frozen=True):
     entries: tuple[EntryStatus, ...]
     paxos: PaxosStatus | None
     pending_allocates: tuple[Allocate, ...]
-    pending_claims: tuple[Claim, ...]
+    pending_claims: tuple[AddressClaim, ...]
     conflicts: tuple[ConflictStatus, ...]
     leaving: bool
     """Whether this host hands over, or has handed over, its ranges; it allocates no addresses."""
@@ -75,7 +75,7 @@ def ipam_status(
         entries=tuple(entries(owned, peers)),
         paxos=paxos,
         pending_allocates=tuple(request for request in waiting if isinstance(request, Allocate)),
-        pending_claims=tuple(request for request in waiting if isinstance(request, Claim)),
+        pending_claims=tuple(request for request in waiting if isinstance(request, AddressClaim)),
         conflicts=tuple(conflicts(owned, peers, reclaimer)),
         leaving=leaving,
     )
