@@ -18,9 +18,9 @@ from tulle.events import Save
 from tulle.host.netlink.host_addresses import all_addresses
 from tulle.host.sockets.socket_addresses import is_own_address
 from tulle.host.state.store import Record
-from tulle.names.short_names import some_of
 from tulle.node.records import saved_values
 from tulle.problems import Code, Problem
+from tulle.text import some_of
 
 KEY = "listen-addresses"
 

@@ -5,6 +5,7 @@ from collections.abc import Iterable, Sequence
 from tulle.names.hostname import UNHEALTHY
 from tulle.networks.container_reference import is_engine_id
 from tulle.networks.zones import zone_of
+from tulle.text import some_of as some_of
 
 
 def short_name(name: str, domain: str, network: str = "") -> str:
@@ -34,11 +35,3 @@ def container_name(
     """The display name of a container: its name in its engine, or else its DNS name, or else its id."""
     first = short_name(in_dns[0], domain, network) if in_dns else ""
     return in_engine or first or truncated_id(ident).removeprefix("netns:")
-
-
-def some_of(names: Iterable[str]) -> str:
-    """For messages: the first of these names, and how many more there are."""
-    all_names, limit = list(names), 5
-    return ", ".join(all_names[:limit]) + (
-        f" and {len(all_names) - limit} more" if len(all_names) > limit else ""
-    )

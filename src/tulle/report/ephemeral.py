@@ -4,9 +4,9 @@ to vanish.
 
 from msgspec.structs import replace
 
-from tulle.names.short_names import some_of
 from tulle.report.hosts import listed_state
 from tulle.report.schema import HostReport, Report
+from tulle.text import some_of
 
 
 def ephemeral_hosts(report: Report) -> dict[str, HostReport]:

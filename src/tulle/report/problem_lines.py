@@ -3,8 +3,8 @@
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 
-from tulle.names.short_names import some_of
 from tulle.report.schema import ClusterProblem, ProblemReport, Report, label
+from tulle.text import some_of
 
 MAX_HOSTS_PER_CODE = 5
 """The other hosts whose problems with one code are printed in full. A large cluster could fill many pages."""

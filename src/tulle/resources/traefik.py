@@ -18,8 +18,8 @@ from typing import Any, NamedTuple
 import msgspec
 
 from tulle.errors import UserError
-from tulle.names.short_names import some_of
 from tulle.resources.traefik_options import OFF, NewOption, Path, parse_label
+from tulle.text import some_of
 
 PREFIX = "traefik."
 ENABLE = "traefik.enable"

@@ -23,8 +23,8 @@ from tulle.cli.session import (
     text_output,
 )
 from tulle.errors import UserError
-from tulle.names.short_names import some_of
 from tulle.networks.container_reference import EXPOSED_HOST
+from tulle.text import some_of
 
 
 @click.command()

@@ -8,8 +8,9 @@ import click
 from tulle.cli.completion import complete_networks
 from tulle.cli.session import CheckedText, Session, note
 from tulle.errors import UserError
-from tulle.names.short_names import qualified_name, some_of
+from tulle.names.short_names import qualified_name
 from tulle.networks.zones import zone_of
+from tulle.text import some_of
 
 
 def _check_name(name: str) -> None:

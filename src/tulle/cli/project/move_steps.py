@@ -23,7 +23,7 @@ from tulle.cli.project.move_values import Item, Journal
 from tulle.cli.project.remote import Side
 from tulle.control_characters import shell_word
 from tulle.errors import UserError
-from tulle.names.short_names import some_of
+from tulle.text import some_of
 
 MAX_COPIES = 3
 GOSSIP_TIMEOUT = 60.0

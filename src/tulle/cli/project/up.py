@@ -15,9 +15,9 @@ from tulle.cli.project import container_files, docker
 from tulle.cli.session import Session, json_option, note, pass_session, say, say_json, say_table, text_output
 from tulle.errors import UserError
 from tulle.host.system.paths import path_exists
-from tulle.names.short_names import some_of
 from tulle.resources.containers.compose_spec import PlacementBody
 from tulle.resources.containers.placement import Plan
+from tulle.text import some_of
 
 _GLOBAL_WITH_VALUE = (
     *("-f", "--file", "-p", "--project-name", "--profile", "--env-file", "--project-directory"),

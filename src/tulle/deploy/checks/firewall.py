@@ -9,9 +9,9 @@ from tulle.host.firewall.foreign.allowlists import Allowlists
 from tulle.host.firewall.foreign.port_rules import restrictions
 from tulle.host.firewall.ruleset import FirewallConfig
 from tulle.mesh.peer_addresses import parse_address
-from tulle.names.short_names import some_of
 from tulle.networks.port_ranges import PortRange
 from tulle.resources.port_forms import parse_ports
+from tulle.text import some_of
 
 _TRY_FIRST = "to try the list first, run `tulle set --enforce-allowlists`"
 

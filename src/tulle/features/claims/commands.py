@@ -11,7 +11,6 @@ from tulle.features.claims.ledger import Ledger
 from tulle.features.claims.observer import Observer
 from tulle.features.claims.own_claims import OwnClaims
 from tulle.features.claims.subjects import KAMAL
-from tulle.names.short_names import some_of
 from tulle.resources.containers.claim_commands import released_by, takeover
 from tulle.resources.containers.claims import ending, volumes_of
 from tulle.resources.containers.data_owners import DataOwners
@@ -19,6 +18,7 @@ from tulle.resources.containers.observations import Observations
 from tulle.resources.containers.port_owners import PortOwners, port_in
 from tulle.resources.containers.record import Claim, ClaimKind, ContainerRecord, Storage
 from tulle.resources.port_forms import Port
+from tulle.text import some_of
 
 
 class ClaimReport(msgspec.Struct, frozen=True):

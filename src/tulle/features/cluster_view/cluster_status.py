@@ -5,11 +5,11 @@ from collections.abc import Mapping
 from msgspec import structs
 
 from tulle.features.cluster_view.host_view import HostView, Views
-from tulle.names.short_names import some_of
 from tulle.problems import Code, Problem
 from tulle.report.cluster_problems import merge_problems
 from tulle.report.problem_list import problem_report
 from tulle.report.schema import ClusterReport, Report, SilentHost, nicknames
+from tulle.text import some_of
 from tulle.trace.diagnosis import CLOCKS_DIFFER
 
 TIMEOUT = 0.8

@@ -14,9 +14,9 @@ from tulle.core.containers.inventory import ContainerInfo
 from tulle.names.catalog import Catalog, Kind, Record
 from tulle.names.directory import Directory
 from tulle.names.hostname import wire_form
-from tulle.names.short_names import some_of
 from tulle.names.visible import VisibleNames
 from tulle.resources.unapplied import Unapplied
+from tulle.text import some_of
 
 _REPLICA = re.compile(r"(?P<stem>.+)[-_]\d+")
 

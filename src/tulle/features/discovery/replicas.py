@@ -10,11 +10,11 @@ from collections.abc import Callable, Sequence
 
 from tulle.control_characters import shell_word
 from tulle.core.containers.inventory import ContainerInfo, Runtime
-from tulle.names.short_names import some_of
 from tulle.networks.container_reference import is_engine_id
 from tulle.networks.endpoints import Endpoint
 from tulle.resources.labels import HOSTS, REPLICATED
 from tulle.resources.unapplied import RECREATE, Unapplied, label_of
+from tulle.text import some_of
 
 
 def unintended_replicas(

@@ -12,11 +12,12 @@ from tulle.host.containers import netns_lookup
 from tulle.host.probes.uplinks import mac_towards
 from tulle.mesh.peername import PeerName
 from tulle.names.nameserver import Nameserver
-from tulle.names.short_names import short_name, some_of
+from tulle.names.short_names import short_name
 from tulle.networks.endpoints import Endpoint, Endpoints
 from tulle.problems import Code, Problem
 from tulle.resources.channel import Gateway
 from tulle.resources.egress import contains
+from tulle.text import some_of
 
 PAUSE, PAUSE_FOR_EACH = 2.0, 0.1
 """Seconds between two checks, plus seconds for each container. Engines change routes without any event."""

@@ -3,9 +3,9 @@
 from collections.abc import Iterator
 
 from tulle.core.containers.inventory import Inventory
-from tulle.names.short_names import some_of
 from tulle.node.node import Node
 from tulle.problems import Code, Problem
+from tulle.text import some_of
 
 _HOST_NETWORK = "host"
 

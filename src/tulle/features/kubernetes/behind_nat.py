@@ -13,10 +13,10 @@ from tulle.mesh.peer_addresses import format_address, split_port
 from tulle.mesh.peer_summary import PeerSummary
 from tulle.mesh.peername import PeerName
 from tulle.mesh.views import LinkView, TargetState, TargetView
-from tulle.names.short_names import some_of
 from tulle.problems import Code, Problem
 from tulle.report.schema import Report
 from tulle.resources.kubernetes import Node
+from tulle.text import some_of
 
 _WITHOUT_CONNECTION = "connecting", "retrying", "failed"
 

@@ -18,7 +18,7 @@ from tulle.host.netlink import requests as netlink
 from tulle.host.netlink.links import bridge_ports
 from tulle.host.netlink.requests import Rtnl
 from tulle.host.nftables import nft
-from tulle.names.short_names import some_of
+from tulle.text import some_of
 
 log = logging.getLogger(__name__)
 

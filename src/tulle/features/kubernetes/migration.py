@@ -30,10 +30,10 @@ from tulle.host.firewall.pods import migration_table
 from tulle.host.firewall.tables import MIGRATION
 from tulle.host.netlink import sysctl
 from tulle.host.netlink.route_conflicts import HostRoute
-from tulle.names.short_names import some_of
 from tulle.networks.container_reference import EXPOSED_HOST
 from tulle.problems import Code, Problem
 from tulle.resources.kubernetes import KeyValues, Node
+from tulle.text import some_of
 
 LABEL = "tulle/migration"
 ON_FLANNEL, ON_TULLE, CLEANUP = _STAGES = "flannel", "tulle", "cleanup"

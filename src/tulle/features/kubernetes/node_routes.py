@@ -38,10 +38,10 @@ from tulle.host.reconcile.objects import restore
 from tulle.host.reconcile.reconciler import Difference, KernelObjects
 from tulle.mesh.dialing.sites import is_private
 from tulle.mesh.peername import PeerName
-from tulle.names.short_names import some_of
 from tulle.problems import Code, Problem
 from tulle.resources.kubernetes import EndpointSlice, KeyValues
 from tulle.resources.network_policy.ruleset import Address
+from tulle.text import some_of
 
 log = logging.getLogger(__name__)
 

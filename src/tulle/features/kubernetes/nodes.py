@@ -25,11 +25,11 @@ from tulle.ipam.ring import Ring
 from tulle.kubernetes_remedies import RESET_NODE
 from tulle.mesh.peer_addresses import parse_ip_address
 from tulle.mesh.peername import PeerName, format_name
-from tulle.names.short_names import some_of
 from tulle.networks.container_reference import EXPOSED_HOST
 from tulle.problems import Code, Problem
 from tulle.resources.kubernetes import KeyValues, Node, NodeCondition
 from tulle.resources.network_policy.ruleset import Address
+from tulle.text import some_of
 
 log = logging.getLogger(__name__)
 

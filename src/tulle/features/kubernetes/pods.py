@@ -23,12 +23,12 @@ from tulle.host.reconcile.objects import Address, restore
 from tulle.host.reconcile.reconciler import KernelObjects
 from tulle.ipam.config import host_range
 from tulle.ipam.ring import Range
-from tulle.names.short_names import some_of
 from tulle.networks.container_reference import EXPOSED_HOST
 from tulle.networks.endpoints import CNI, Endpoint
 from tulle.networks.ipv6 import interface_with_prefix
 from tulle.problems import Code, Problem
 from tulle.resources.network_policy.pod_index import Sandbox
+from tulle.text import some_of
 
 log = logging.getLogger(__name__)
 

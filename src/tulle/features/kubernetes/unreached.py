@@ -14,9 +14,9 @@ from tulle.features.kubernetes.nodes import Nodes
 from tulle.host.concurrency.checks import Check
 from tulle.mesh.peer_addresses import parse_ip_address, split_port
 from tulle.mesh.peername import PeerName
-from tulle.names.short_names import some_of
 from tulle.problems import Code, Problem
 from tulle.resources.kubernetes import KeyValues, Node
+from tulle.text import some_of
 
 DIAL_DELAY = 2.0
 """Seconds for which a node must be unreachable before its fallback addresses are dialled."""

@@ -7,8 +7,8 @@ from tulle.config.shared_options import LEARNED
 from tulle.errors import UserError
 from tulle.features.membership.cluster_query import options_in
 from tulle.mesh.mesh import Mesh
-from tulle.names.short_names import some_of
 from tulle.problems import Code, Problem
+from tulle.text import some_of
 
 _COMPARED = [field for field in LEARNED if field != "ipalloc_range"]
 """Hosts with different ranges refuse each other, and a host may turn address allocation off."""

@@ -5,8 +5,9 @@ from collections.abc import Sequence
 
 from tulle.core.containers.inventory import Inventory
 from tulle.errors import UserError
-from tulle.names.short_names import qualified_name, some_of
+from tulle.names.short_names import qualified_name
 from tulle.networks.endpoints import Endpoint
+from tulle.text import some_of
 from tulle.trace.facts import Location
 
 _Service = str | frozenset[str]

@@ -6,11 +6,11 @@ from typing import NamedTuple
 from tulle.core.containers.inventory import ContainerInfo
 from tulle.errors import UserError
 from tulle.features.published_ports.port_status import OpenPorts
-from tulle.names.short_names import some_of
 from tulle.networks.endpoints import Endpoint
 from tulle.resources.port_claims import PortRequest, claims_for
 from tulle.resources.port_forms import LABEL, parts_outside, ports_in_label
 from tulle.resources.unapplied import RECREATE, Unapplied, label_of
+from tulle.text import some_of
 
 
 class DesiredBackend(NamedTuple):

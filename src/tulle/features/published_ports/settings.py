@@ -9,11 +9,11 @@ from tulle.features.published_ports.planner import PortPlanner
 from tulle.features.published_ports.port_status import MAX_PORTS, Cause
 from tulle.names.catalog import Catalog
 from tulle.names.hostname import is_under
-from tulle.names.short_names import some_of
 from tulle.resources.channel import ID_SIZE, PublishedPort, check
 from tulle.resources.port_claims import name_of, port_of
 from tulle.resources.port_forms import LABEL, Port, parts_outside
 from tulle.resources.unapplied import Unapplied
+from tulle.text import some_of
 
 
 class PortSettings:

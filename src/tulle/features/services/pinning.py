@@ -11,12 +11,12 @@ from tulle.control_characters import shell_word
 from tulle.core.containers.inventory import ContainerInfo
 from tulle.features.claims.refusals import project_up
 from tulle.features.services.directory import Directory
-from tulle.names.short_names import some_of
 from tulle.resources.containers.channel import ContainersChannel
 from tulle.resources.containers.host_label import is_listed, names_in
 from tulle.resources.containers.replicas import recorded
 from tulle.resources.labels import HOSTS
 from tulle.resources.unapplied import RECREATE, Unapplied, label_of
+from tulle.text import some_of
 
 
 class Pinning:

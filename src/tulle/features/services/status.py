@@ -10,13 +10,13 @@ from tulle.control_characters import shell_word
 from tulle.core.containers.inventory import ContainerInfo
 from tulle.features.services.directory import Directory
 from tulle.mesh.peername import PeerName, format_name
-from tulle.names.short_names import some_of
 from tulle.problems import Code, Problem
 from tulle.resources.containers.channel import ContainersChannel
 from tulle.resources.containers.placement import Placement, Rule
 from tulle.resources.containers.record import ClaimKind
 from tulle.resources.containers.replicas import Replica, recorded
 from tulle.resources.labels import HOSTS
+from tulle.text import some_of
 
 
 class SingleServices:

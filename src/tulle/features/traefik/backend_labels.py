@@ -6,11 +6,11 @@ from collections.abc import Callable, Iterator
 
 from tulle.core.containers.inventory import ContainerInfo
 from tulle.errors import UserError
-from tulle.names.short_names import some_of
 from tulle.networks.endpoints import Endpoint
 from tulle.resources.policy import ALLOW_ALL, NoPolicy, Rule, Rules
 from tulle.resources.traefik import PREFIX, Labelled, configuration, without_effect
 from tulle.resources.unapplied import RECREATE, Unapplied
+from tulle.text import some_of
 
 RulesAt = Callable[[Endpoint], Rules | NoPolicy]
 """Returns the allow rules of an endpoint; ``ALLOW_ALL`` if it has no policy."""

@@ -18,12 +18,12 @@ from tulle.features.traefik.backend_labels import (
 )
 from tulle.features.traefik.schema import Addresses, Backend
 from tulle.mesh.peer_addresses import parse_ip_address
-from tulle.names.short_names import some_of
 from tulle.networks.endpoints import Endpoint
 from tulle.networks.network import Network
 from tulle.resources.policy import Rule
 from tulle.resources.traefik import ENABLE, MAX_LABELS_LENGTH, PREFIX, is_enabled, parse_labels
 from tulle.resources.unapplied import RECREATE, Unapplied
+from tulle.text import some_of
 
 NETWORK = "traefik.docker.network"
 

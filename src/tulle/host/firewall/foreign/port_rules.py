@@ -32,8 +32,8 @@ from tulle.host.firewall.foreign.foreign_rules import (
     Verdict,
     single,
 )
-from tulle.names.short_names import some_of
 from tulle.networks.port_ranges import PortRange
+from tulle.text import some_of
 
 ADDRESS_TYPES: Mapping[int, type[IPv4Address | IPv6Address]] = {4: IPv4Address, 6: IPv6Address}
 ALL_ADDRESSES = {4: range(1 << 32), 6: range(1 << 128)}
