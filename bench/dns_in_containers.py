@@ -4,6 +4,9 @@ Latency is for one query at a time, each from a new socket; the rate is for 50 a
 server that needs a second for each answer. ``cpu`` is the CPU time per query of the client and both servers,
 because the kernel answers on the client's time. glibc and musl are timed in ``getaddrinfo``.
 
+The kernel's answers take the client's time, so one client thread limits tulle to one CPU, while Docker's
+resolver also gets a second. That applies to one name. For many names, the client has a thread for each CPU.
+
 For the latency, the client and both servers share one CPU. Otherwise it depends on where the scheduler wakes
 each server, and a placement lasts for seconds: the ratio then varies from 0.8 to 1.5.
 """
@@ -186,14 +189,14 @@ def _loads(
 
     def load(client: _Container) -> _Load:
         before = used()
-        report = client.run(
-            "dnsperf", "-s", _DOCKER[0], "-d", queries, "-l", "1", "-q", "50", "-t", "1"
-        ).stdout
+        options = "-l", "1", "-q", "50", "-t", "1", "-T", threads, "-c", threads
+        report = client.run("dnsperf", "-s", _DOCKER[0], "-d", queries, *options).stdout
         cpu_us = (used() - before) / figure(report, "Queries completed") * 1e6
         if not re.search(r"NOERROR \d+ \(100", report):
             raise RuntimeError(f"some answers were errors:\n{report}")
         return _Load(figure(report, "Queries per second"), cpu_us)
 
+    threads = str(min(len(names), len(os.sched_getaffinity(0))))
     queries.write_text("".join(f"{name} A\n" for name in names))
     return _turns(clients, load)
 
