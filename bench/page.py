@@ -100,7 +100,7 @@ The WAN wire is between the client's host and the relay.
 
 A Docker container sends queries over UDP, on a tulle network and on a user-defined bridge: 50 concurrently
 for the rate, and one at a time for the latency. The client has resolved each name before. The CPU time is
-that of the client and the servers together.
+the sum of the client's and the servers'. The client has one thread, but for many names one for each CPU.
 
 {dns}
 ## Compose

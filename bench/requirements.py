@@ -21,9 +21,8 @@ FAILURES = "power", "udp"
 RATE, LATENCY, CPU = "queries/s", "latency, us", "cpu, us"
 MANY_NAMES, BESIDE_STARTS = "many names", "beside starts"
 """Measures and cases of ``dns_in_containers``."""
-_FROM_THE_KERNEL = MANY_NAMES, BESIDE_STARTS, "glibc", "musl"
-MIN_DNS_RATE, MAX_DNS_TIME = 2.0, 0.5
-"""Ratios to Docker's resolver that the daemon does not reach without the kernel's cache."""
+MIN_DNS_RATE, MAX_DNS_TIME = 2.5, 0.35
+"""Ratios to Docker's resolver, for many names. In the other cases, the client's own work is the limit."""
 MAX_MOVE_RATIO = 1.2
 """A service's downtime in ``project move``, relative to ``tar`` over SSH by hand."""
 _FAILOVER_SECONDS = {"failover": FAILOVER, "wan_failover": WAN_FAILOVER}
@@ -56,7 +55,7 @@ def _slow_names(runs: Sequence[Any]) -> Iterator[str]:
     for row in merge(runs)["rows"]:
         ratio, is_rate = row["ratio"], row["measure"] == RATE
         is_missed = ratio.median < MIN_DNS_RATE if is_rate else ratio.median > MAX_DNS_TIME
-        if is_missed and row["case"] in _FROM_THE_KERNEL:
+        if is_missed and row["case"] in (MANY_NAMES, BESIDE_STARTS):
             limit, case = MIN_DNS_RATE if is_rate else MAX_DNS_TIME, f"{row['case']}, {row['measure']}"
             yield f"dns_in_containers, {case}: {ratio:.2f} of Docker's, limit {limit}"
 
