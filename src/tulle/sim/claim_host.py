@@ -76,7 +76,7 @@ class ClaimHost:
     def start(self, service: str) -> bool:
         """Returns whether the start was allowed."""
         self.create(service)
-        if self.owners.refusal(self.id, self._observed(service), map(self._observed, self.containers)):
+        if self.owners.refusal(self.id, self._observed(service), list(map(self._observed, self.containers))):
             return False
         self.containers[service] = Container(has_run=True, runs=True)
         self.channel.put(ContainerRecord(id=f"{self} {service}", project=PROJECT, service=service))

@@ -45,8 +45,8 @@ BUGS = {
     "data-of-a-removed-host-is-free": Bug(
         (Promise.NO_OUTDATED_COPY,),
         "resources/containers/departures.py",
-        "if has_volumes or any(",
-        "if False and any(",
+        "return has_volumes or any(",
+        "return False and any(",
         test=_CLAIMS,
     ),
     "a-further-mount-stops-the-owner": Bug(

@@ -43,7 +43,7 @@ def test_the_same_command_starts_on_each_host_what_belongs_there(lab: Lab) -> No
     assert shop.running(second) == []
 
     refused = shop.sh(second, "docker-compose up -d db", check=False)
-    assert "To start what belongs here, run `tulle project up`" in refused.stderr
+    assert "To start what belongs here, run `tulle project up -p shop -f /" in refused.stderr
     assert shop.up(second, "--wait") == placed
     assert shop.up(second, "debug") == {"debug": ["h2"]}
     assert (shop.running(first), shop.running(second)) == (

@@ -90,6 +90,14 @@ def test_a_service_that_is_recreated_without_writing(mount: Mount, access: Acces
     assert bool(own(planned([claim(ME, mount)], observed(mount, containers=[recreated])))) is stays
 
 
+def test_a_claim_is_that_of_a_job_until_its_service_has_a_regular_container() -> None:
+    one_off = observed(DATA, containers=[db(DATA, is_one_off=True)])
+    (job,) = planned([], one_off)
+    (moved,) = takeover(DataOwners([job], MEMBERS), OTHER, "shop", "db", [])
+    (service,) = planned(planned([job], observed(DATA, containers=[db(DATA)])), one_off)
+    assert (job.is_job, moved.is_job, service.is_job) == (True, True, False)
+
+
 def test_a_named_volume_with_files_on_two_hosts_needs_a_command() -> None:
     filled = structs.replace(DATA, has_files=True)
     claims = planned(

@@ -10,12 +10,14 @@ from tulle.errors import StorageError, UserError
 from tulle.features.claims.ledger import Ledger
 from tulle.features.claims.observer import Observer
 from tulle.features.claims.own_claims import OwnClaims
+from tulle.features.claims.refusals import claim_command, command
 from tulle.features.claims.subjects import KAMAL
 from tulle.resources.containers.claim_commands import released_by, takeover
 from tulle.resources.containers.claims import ending, volumes_of
 from tulle.resources.containers.data_owners import DataOwners
+from tulle.resources.containers.departures import is_elsewhere
 from tulle.resources.containers.observations import Observations
-from tulle.resources.containers.port_owners import PortOwners, port_in
+from tulle.resources.containers.port_owners import port_in
 from tulle.resources.containers.record import Claim, ClaimKind, ContainerRecord, Storage
 from tulle.resources.port_forms import Port
 from tulle.text import some_of
@@ -24,7 +26,8 @@ from tulle.text import some_of
 class ClaimReport(msgspec.Struct, frozen=True):
     """One claim that is in effect. ``service`` is "" unless it is on data. ``detail``: the mounts, the
     project's directory, or the published port. ``reachable``: whether the ``host`` is. ``lost``: the host has
-    left the cluster with the data."""
+    left the cluster with the data. ``needed``: this host has the data, and other hosts have the project, so
+    the data would be lost if this host left."""
 
     kind: ClaimKind
     project: str
@@ -33,6 +36,7 @@ class ClaimReport(msgspec.Struct, frozen=True):
     reachable: bool
     detail: str
     lost: bool = False
+    needed: bool = False
 
 
 class Takeover(msgspec.Struct, frozen=True):
@@ -60,14 +64,19 @@ class ProjectCommands:
         self._ledger, self._observer, self._own, self._me = ledger, observer, own, ledger.me
 
     def reports(self) -> list[ClaimReport]:
-        claims: list[Claim] = []
+        reports: list[ClaimReport] = []
         for project in self._ledger.projects(ClaimKind.DATA, ClaimKind.LOST, ClaimKind.PROJECT):
             owners = self._ledger.of(project)
             on_data = {
                 (each.service, each.host): each for each in reversed(owners.standing) if volumes_of(each)
             }
-            claims += [*_names(owners), *(on_data[key] for key in sorted(on_data))]
-        return list(map(self._report, [*claims, *PortOwners.of(self._channel).in_effect()]))
+            is_spread = is_elsewhere(self._me, owners.claims, self._channel.of_project(project))
+            reports += map(self._report, owners.names())
+            for claim in map(on_data.__getitem__, sorted(on_data)):
+                reports.append(
+                    structs.replace(self._report(claim), needed=is_spread and claim.host == self._me)
+                )
+        return [*reports, *map(self._report, self._channel.port_owners.in_effect())]
 
     def _report(self, claim: Claim) -> ClaimReport:
         host, reachable = self._ledger.host_name(claim), self._ledger.is_reachable(claim.host)
@@ -99,13 +108,13 @@ class ProjectCommands:
         ]
         readers = self._readers(rivals)
         empty = {rival.service for rival in rivals if self._running(rival) and not _has_files(seen, rival)}
-        if names := _names(owners):
+        if names := owners.names():
             own = next((claim for claim in names if claim.host == self._me), None)
             new = owners.endings.renewed(Claim(host=self._me, kind=ClaimKind.PROJECT, project=project))
             claims.append(structs.replace(own or new, is_confirmed=True))
         elif not services and not ports:
             raise UserError(self._explain_no_service(project), 404)
-        port_owners = PortOwners.of(self._channel)
+        port_owners = self._channel.port_owners
         for port in ports:
             claims.append(port_owners.takeover(port, project))
             rivals += [rival for rival in port_owners.claims_on(port) if rival.project != project]
@@ -132,7 +141,7 @@ class ProjectCommands:
         if self._ledger.of(project).of_kind(ClaimKind.UNCLAIMED):
             return (
                 f"no host has claimed {service[:80]} of {project}, and this host has no container of it that"
-                f" writes data; run `docker compose create {service[:80]}` here first"
+                f" writes data; run {command('docker', 'compose', 'create', service[:80])} here first"
             )
         return f"no host has data of {service[:80]} of {project[:80]}; see `tulle project ls`"
 
@@ -158,13 +167,13 @@ class ProjectCommands:
         for port in ports:
             if not (
                 claims := [
-                    each for each in PortOwners.of(self._channel).claims_on(port) if each.project == project
+                    each for each in self._channel.port_owners.claims_on(port) if each.project == project
                 ]
             ):
                 raise UserError(f"{project[:80]} has no claim on port {port}; see `tulle project ls`", 404)
             released += claims
         if not services and not ports:
-            names = _names(owners)
+            names = owners.names()
             if not (released := [claim for claim in names if not self._running(claim)] or names):
                 raise UserError(self._explain_no_service(project), 404)
         for claim in released:
@@ -182,7 +191,7 @@ class ProjectCommands:
         if claim.kind is ClaimKind.DATA and claim.volumes is None and not is_lost:
             raise UserError(
                 f"{host} runs tulle 0.16, and would keep starting {claim.service}; upgrade it first, or run"
-                f" `tulle project claim {claim.project} {claim.service}` on another host",
+                f" {claim_command(claim.project, claim.service)} on another host",
                 409,
             )
 
@@ -226,10 +235,6 @@ class ProjectCommands:
             self._runner.pump()
             raise
         await self._own.check.catch_up()
-
-
-def _names(owners: DataOwners) -> list[Claim]:
-    return [claim for claim in owners.of_kind(ClaimKind.PROJECT) if not owners.endings.of(claim)]
 
 
 def _has_files(seen: Observations, claim: Claim) -> bool:

@@ -23,6 +23,7 @@ from tulle.problems import Problem
 from tulle.resources.containers.data_owners import Obstacle
 from tulle.resources.containers.observations import LocalContainer
 from tulle.resources.containers.record import ContainerRecord
+from tulle.resources.port_forms import LABEL as PUBLISH
 
 
 class Claims(Feature):
@@ -53,9 +54,9 @@ class Claims(Feature):
         if (blocked := self._blocked(container)) is None:
             return ""
         siblings = self._observer.containers(project)
-        return refusals.data_elsewhere(
-            container, *blocked, siblings, self._startable(container), self._ledger
-        )
+        up = "" if self._own.ports.is_blocked(project) else refusals.project_up(container)  # it would fail
+        first = refusals.first_step(container, up, [] if up else self._startable(container))
+        return refusals.data_elsewhere(container, *blocked, siblings, first, self._ledger)
 
     def _blocked(self, container: ContainerInfo) -> tuple[LocalContainer, Obstacle] | None:
         """Docker asks no driver when a sidecar starts. But Compose creates all containers before it starts
@@ -80,14 +81,15 @@ class Claims(Feature):
         return sorted(allowed - blocked)
 
     def complete_record(self, container: ContainerInfo, record: ContainerRecord) -> ContainerRecord:
+        if PUBLISH in container.labels.own:  # the new record may serve other ports
+            self._own.request(container.labels.project)
         if not record.runs or not (project_of(container) or self._inventory.sidecars_of(container)):
             return record
         read = (mount.volume for mount in container.other_mounts or () if mount.is_named_volume)
         return structs.replace(record, is_second_copy=self._copies.is_cut_off(container), volumes=tuple(read))
 
     def container_changed(self, before: ContainerInfo | None, after: ContainerInfo | None) -> None:
-        self._own.request(*self._observer.container_changed(before, after))
-        self._own.containers_changed()
+        self._own.container_changed(before, after)
         if after is not None and after.runs and self._copies.obstacle(after):
             self._copies.update(project_of(after))
 
@@ -96,6 +98,9 @@ class Claims(Feature):
         if (container := self._inventory.of(change.endpoints[-1])) is not None:
             for each in filter(project_of, (container, *self._inventory.sidecars_of(container))):
                 self.container_changed(each, each)
+
+    def shared_state_changed(self) -> None:
+        self._own.names_changed()
 
     def _volumes_listed(self, volumes: Iterable[tuple[str, DataMount]]) -> None:
         self._own.request(*self._observer.volumes_listed(volumes))

@@ -1,13 +1,12 @@
 """Reports the containers and volumes that are not where a project's data is."""
 
-import shlex
 from collections.abc import Iterator
 
 from tulle.core.containers.inventory import ContainerInfo
 from tulle.core.core import Core
 from tulle.features.claims.ledger import Ledger
 from tulle.features.claims.observer import Observer
-from tulle.features.claims.refusals import claim_command, where, writer_of
+from tulle.features.claims.refusals import claim_command, command, where, writer_of
 from tulle.features.claims.second_copies import SecondCopies
 from tulle.features.claims.subjects import project_of
 from tulle.mesh.peername import format_name
@@ -44,9 +43,12 @@ class ClaimStatus:
                 f" {self._place(obstacle)}, so {owner.shown if container.network_of else 'it'} has no DNS"
                 " names and no connections"
             )
-            remedy = (
-                f"run `{_stop(container)}` here; or, if this host has the right data, run"
-                f" {claim_command(project, writer_of(obstacle, local, ()))}"
+            remedy, claim = (
+                f"run {_stop(container)} here",
+                claim_command(project, writer_of(obstacle, local, ())),
+            )
+            remedy += (
+                "" if self._ledger.is_ephemeral else f"; or, if this host has the right data, run {claim}"
             )
             yield Problem(Code.SECOND_COPY, facts, remedy, self._peers(obstacle))
 
@@ -59,10 +61,17 @@ class ClaimStatus:
                 obstacle = owners.refusal(me, self._observer.current(container), containers)
                 if obstacle is not None and self._runs_nowhere(project, local.service):
                     yield self._refused(project, local, obstacle)
-            elif local.runs and (not local.uses_tulle or owners.is_owner(me, local.service)):
+            elif self._may_use_separate_copy(project, local):
                 obstacle = next(owners.foreign_mounts(me, local), None) or self._shared(project, local)
                 if obstacle is not None:
                     yield self._separate(container, local, obstacle)
+
+    def _may_use_separate_copy(self, project: str, local: LocalContainer) -> bool:
+        """Whether nothing would stop it. An owner's job, such as a backup, counts after it has exited."""
+        is_owner = self._ledger.of(project).is_owner(self._ledger.me, local.service)
+        if local.runs:
+            return is_owner or not local.uses_tulle
+        return is_owner and local.has_run and bool(local.written)
 
     def _shared(self, project: str, local: LocalContainer) -> Obstacle | None:
         """A volume that another host owns too, under another service or name, as 0.16 has allowed."""
@@ -86,7 +95,7 @@ class ClaimStatus:
             f" {self._place(obstacle)}"
         )
         remedy = "start it on the host with its data"
-        if writer := writer_of(obstacle, local, ()):
+        if not self._ledger.is_ephemeral and (writer := writer_of(obstacle, local, ())):
             remedy += f"; or put the data here, and run {claim_command(project, writer)}"
         return Problem(Code.SERVICE_REFUSED, facts, remedy, topic=f"{project} {local.service}")
 
@@ -95,14 +104,14 @@ class ClaimStatus:
             f"{container.shown} uses a separate copy of {obstacle.mount.volume.shown}, whose data"
             f" {self._place(obstacle)}"
         )
-        if local.uses_tulle and local.written:
+        if local.written and (local.uses_tulle or not local.runs):
             remedy = (
                 "if the services must see the same files, run them on one host; otherwise give each its own"
                 f" volume, or the label {REPLICATED}=true"
             )
             return Problem(Code.SEPARATE_VOLUME, facts, remedy)
         reason = "it ran like that before the upgrade" if local.uses_tulle else "it has no tulle network"
-        remedy = f"run `{_stop(container)}` here, and start {local.service} on the host with the data"
+        remedy = f"run {_stop(container)} here, and start {local.service} on the host with the data"
         return Problem(Code.STALE_VOLUME, f"{facts}; it is not cut off, because {reason}", remedy)
 
     def _lost(self) -> Iterator[Problem]:
@@ -115,7 +124,7 @@ class ClaimStatus:
                     f"the data of the service {service} of {project} ({claim.detail}) has left the cluster"
                     f" with {self._ledger.host_name(claim)}",
                     f"restore it on a host, and run {claim_command(project, service)} there; or run"
-                    f" `tulle project release {shlex.join((project, service))}` to start without it",
+                    f" {command('tulle', 'project', 'release', project, service)} to start without it",
                     topic=f"{project} {service}",
                 )
 
@@ -138,4 +147,4 @@ class ClaimStatus:
 
 
 def _stop(container: ContainerInfo) -> str:
-    return shlex.join((container.runtime, "stop", container.shown))
+    return command(container.runtime, "stop", container.shown)

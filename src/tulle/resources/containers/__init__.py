@@ -4,8 +4,8 @@
 - ``replica`` gossips and stores their bytes. ``host_entries`` is the CRDT with the entries of one host.
 - ``dns_records`` derives a container's DNS records.
 - ``claims`` ranks and ages claims. ``data_owners`` and ``port_owners`` say who owns what.
-- ``claim_plan`` and ``notices`` decide this host's claims from its ``observations``. ``claim_commands`` and
-  ``departures`` do so for a user's command, and for a host that leaves.
+- ``claim_plan`` decides this host's claims from its ``observations``, with ``notices`` and ``port_plan``.
+  ``claim_commands`` and ``departures`` do so for a user's command, and for a host that leaves.
 
 Only a container's own host writes its record. The record outlasts a stopped container, a restart of the
 daemon and an unreachable host. It ends when the container is removed, or its host leaves the cluster.

@@ -18,6 +18,7 @@ from tulle.mesh.gossip.numbers import is_version, next_version
 from tulle.mesh.peername import UNKNOWN_PEER, PeerName
 from tulle.resources.containers.departures import after_departure
 from tulle.resources.containers.host_entries import Entry, Update, size_of
+from tulle.resources.containers.port_owners import PortOwners
 from tulle.resources.containers.record import Claim, ClaimKind, ContainerRecord, HostRecord
 from tulle.resources.containers.replica import MAX_HOST_BYTES, MAX_KEY_LENGTH, Replica
 
@@ -43,6 +44,7 @@ class ContainersChannel(Replica):
         self._claims: dict[tuple[PeerName, str], Claim] = {}
         self._project_claims: dict[ClaimKind, dict[str, set[tuple[PeerName, str]]]] = {}
         """The keys of ``_claims``, by kind and project."""
+        self._port_owners: PortOwners | None = None
         self._decoded: dict[PeerName, dict[str, ContainerRecord | None]] = {}
         """The containers that were read since their last change. Keeping all would take much memory."""
         self._by_project: dict[str, set[tuple[PeerName, str]]] = {}  # the hosts and keys of its containers
@@ -68,7 +70,7 @@ class ContainersChannel(Replica):
     def reports(self, host: PeerName) -> bool:
         """Whether a host gossips its containers, or did until it became unreachable.
 
-        False for Weave Net and tulle 0.15. After a downgrade, the host's records are left, but out of date.
+        False for Weave Net. After a downgrade, the host's records are left, but out of date.
         """
         record, current = self.host_record(host), self._topology.get(host)
         return record is not None and (current is None or current.uid in (0, record.uid))
@@ -104,6 +106,13 @@ class ContainersChannel(Replica):
     def project_claims(self, project: str) -> list[Claim]:
         """A project's claims of all kinds."""
         return [claim for kind in ClaimKind for claim in self.claims(kind, project)]
+
+    @property
+    def port_owners(self) -> PortOwners:
+        """The same object until the claims on ports change."""
+        if self._port_owners is None:
+            self._port_owners = PortOwners([*self.claims(ClaimKind.PORT), *self.claims(ClaimKind.ENDED)])
+        return self._port_owners
 
     # -- writing this host's entries -------------------------------------------------------------------------
 
@@ -191,6 +200,8 @@ class ContainersChannel(Replica):
 
     def _claim_changed(self, claim: Claim) -> None:
         self.claims_generation += 1
+        if (claim.about or claim).kind is ClaimKind.PORT:
+            self._port_owners = None
         for listener in self.claim_listeners:
             listener(claim)
 

@@ -46,9 +46,10 @@ def takeover(
     ]
     generation = next_generation([*firsts, *owners.standing, *owners.beaten])
     inherited = max((claim.previous_host for claim in previous if claim.host == host), default=PeerName(0))
+    is_job = not local and any(claim.is_job for claim in previous)
     return [
         with_volumes(
-            structs.replace(first, host=host, generation=generation, previous_host=inherited),
+            structs.replace(first, host=host, generation=generation, previous_host=inherited, is_job=is_job),
             moved or volumes.values(),
         )
         for first in firsts

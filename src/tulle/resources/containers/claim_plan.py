@@ -1,4 +1,4 @@
-"""Decides one host's claims on the data and the name of one project, from the gossip and its observations.
+"""Decides one host's claims on the data, name and ports of a project, from the gossip and its observations.
 
 A claim begins when a container has run on a tulle network. What it loses to another host is *outdated* for
 good. It ends with its data, but not before the hosts that it has overruled have seen it.
@@ -28,6 +28,7 @@ from tulle.resources.containers.claims import (
 from tulle.resources.containers.data_owners import DataOwners, scratch_keys
 from tulle.resources.containers.notices import NOTICE_KINDS, notices
 from tulle.resources.containers.observations import LocalContainer, Mount, Observations
+from tulle.resources.containers.port_plan import PortUse, port_claims
 from tulle.resources.containers.record import Claim, ClaimKind, Storage, Volume
 
 CLONE_AFTER = 60.0
@@ -35,16 +36,20 @@ CLONE_AFTER = 60.0
 previous peer ID may seem connected until it has timed out."""
 KEPT_AFTER_RETURN = 60.0
 """Seconds for which a host that has returned without its state can still find its lost claims."""
+QUEUE_RECHECK = 5.0
+"""Seconds between two plans while a claim depends on the queue for a port."""
 MAX_UNUSED = 256
 """A host's limit for each kind of claim, among the projects that have no container there. A CI runner gives
 each job a new project name, and the directory that the jobs mount is never deleted."""
+
+_NO_PORTS = PortUse()
 
 Deadlines = Mapping[Hashable, float]
 
 
 class Plan(NamedTuple):
     claims: list[Claim]
-    """All claims that this host should have for the project, except those on ports."""
+    """All claims that this host should have for the project."""
     deadlines: Deadlines
     """For the next plan, which is due at the earliest of them."""
     clones: set[PeerName]
@@ -56,9 +61,11 @@ class Plan(NamedTuple):
     """Whether it waits to learn if a connected host is this host's previous peer ID."""
 
 
-def plan(claims: Sequence[Claim], seen: Observations, deadlines: Deadlines, now: float) -> Plan:
+def plan(
+    claims: Sequence[Claim], seen: Observations, deadlines: Deadlines, now: float, ports: PortUse = _NO_PORTS
+) -> Plan:
     """``claims`` are the project's, of all hosts. Plan again when the claims have changed, even by a plan."""
-    return _Planner(claims, seen, deadlines, now).run()
+    return _Planner(claims, seen, deadlines, now).run(ports)
 
 
 def beyond_limit(unused: Iterable[Claim]) -> list[Claim]:
@@ -81,7 +88,7 @@ class _Planner:
         self._undecided: set[PeerName] = set()  # each may be this host's previous peer ID, or a clone
         self._left_over: list[Volume] = []
 
-    def run(self) -> Plan:
+    def run(self, ports: PortUse) -> Plan:
         if not self._seen.is_ephemeral:
             self._inherit()
             self._recover_lost()
@@ -97,10 +104,11 @@ class _Planner:
         self._update_statements()
         if not self._seen.is_ephemeral:
             self._update_name()
-            current = notices(self._owners, self._seen, self._left_over)
-            self._own = {key: claim for key, claim in self._own.items() if claim.kind not in NOTICE_KINDS}
-            self._own.update((notice.key, notice) for notice in current)
-        claims = [claim for claim in self._own.values() if claim.kind is not ClaimKind.PORT]
+            self._replace(NOTICE_KINDS, notices(self._owners, self._seen, self._left_over))
+            on_ports = port_claims(self._seen.project, self._mine(ClaimKind.PORT), ports, self._is_due)
+            self._replace([ClaimKind.PORT], on_ports)
+            self._deadlines |= {"queue": self._now + QUEUE_RECHECK} if ports.queues else {}
+        claims = list(self._own.values())
         return Plan(claims, self._deadlines, self._clones, self._erased, bool(self._undecided))
 
     # -- a previous peer ID ----------------------------------------------------------------------------------
@@ -222,6 +230,7 @@ class _Planner:
             subject=container.subject,
             generation=PROVISIONAL if container.is_found else FIRST,
             has_older_data=container.has_older_data,
+            is_job=container.is_one_off,
             volumes=(),
         )
 
@@ -231,6 +240,7 @@ class _Planner:
         own = [claim for claim in self._mine(ClaimKind.DATA) if claim.service == container.service]
         best = max(own, key=lambda claim: (rank(claim), claim.subject == container.subject))
         extended = with_volumes(best, _merged(*map(volumes_of, own), volumes))
+        extended = structs.replace(extended, is_job=best.is_job and container.is_one_off)
         if container.is_one_off or not container.runs:
             self._put(extended)
             return
@@ -358,6 +368,12 @@ class _Planner:
         claim = structs.replace(claim, host=self._me)
         if self._own.get(claim.key) != claim:
             self._own[claim.key], self._index = claim, None
+
+    def _replace(self, kinds: Sequence[ClaimKind], claims: Iterable[Claim]) -> None:
+        self._own = {key: claim for key, claim in self._own.items() if claim.kind not in kinds}
+        self._index = None
+        for claim in claims:
+            self._put(claim)
 
     def _drop(self, claim: Claim) -> None:
         del self._own[claim.key]

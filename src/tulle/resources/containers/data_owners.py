@@ -73,6 +73,10 @@ class DataOwners:
         marks = self.of_kind(ClaimKind.OUTDATED)
         return [mark for mark in marks if not mark.is_released and host in (None, mark.host)]
 
+    def names(self) -> list[Claim]:
+        """The claims on the project's name that no user has released."""
+        return [claim for claim in self.of_kind(ClaimKind.PROJECT) if not self.endings.of(claim)]
+
     def of_kind(self, kind: ClaimKind) -> list[Claim]:
         return [claim for claim in self.claims if claim.kind is kind]
 
@@ -121,12 +125,18 @@ class DataOwners:
                 yield Obstacle(Cause.OUTDATED, mount, marks)
 
     def refusal(
-        self, host: PeerName, container: LocalContainer, siblings: Iterable[LocalContainer] = ()
+        self, host: PeerName, container: LocalContainer, siblings: Sequence[LocalContainer] = ()
     ) -> Obstacle | None:
-        """Why a container must not start. ``siblings`` are the project's other containers on the host."""
-        if self.is_owner(host, container.service) or container.is_replicated:
+        """Why a container must not start. ``siblings`` are the project's other containers on the host.
+
+        The owner of a service starts it with a separate copy of another host's volume, and ``status`` reports
+        that. A job that has only one-off containers, such as a backup, would use such a copy unnoticed.
+        """
+        is_owner = self.is_owner(host, container.service)
+        members = (each for each in (container, *siblings) if each.service == container.service)
+        if container.is_replicated or (is_owner and not all(each.is_one_off for each in members)):
             return None
-        if (obstacle := self.obstacle(host, container)) is not None:
+        if (obstacle := next(self.foreign_mounts(host, container), None)) is not None or is_owner:
             return obstacle
         notices = [notice for notice in self.of_kind(ClaimKind.UNCLAIMED) if notice.host != host]
         free = scratch_keys([container, *siblings]) if notices else set()

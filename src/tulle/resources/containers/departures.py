@@ -30,7 +30,12 @@ def after_departure(
     kept += [
         ending(other) for claim in standing for other in owners.overruled_by(claim) if other in owners.beaten
     ]
-    has_volumes = any(claim.host != host and claim.kind in _ON_VOLUMES for claim in claims)
-    if has_volumes or any(container.host != host for container in containers):
+    if is_elsewhere(host, claims, containers):
         kept += [statement(ClaimKind.LOST, claim, departed.name) for claim in standing]
     return kept
+
+
+def is_elsewhere(host: PeerName, claims: Sequence[Claim], containers: Sequence[ContainerRecord]) -> bool:
+    """Whether a project has volumes or containers on any other host."""
+    has_volumes = any(claim.host != host and claim.kind in _ON_VOLUMES for claim in claims)
+    return has_volumes or any(container.host != host for container in containers)

@@ -11,10 +11,10 @@ from msgspec import structs
 
 from tulle.errors import UserError
 from tulle.mesh.peername import PeerName
-from tulle.resources.containers.channel import ContainersChannel
 from tulle.resources.containers.claims import Endings, next_generation, winner
 from tulle.resources.containers.record import Claim, ClaimKind
-from tulle.resources.port_forms import Port, parse_ports
+from tulle.resources.labels import Labels
+from tulle.resources.port_forms import LABEL, Port, parse_ports, ports_in_label
 
 
 class PortOwners:
@@ -31,10 +31,6 @@ class PortOwners:
             if port.size == 1:
                 self._singles.setdefault(port.number, []).append((port, claim))
 
-    @classmethod
-    def of(cls, channel: ContainersChannel) -> PortOwners:
-        return cls([*channel.claims(ClaimKind.PORT), *channel.claims(ClaimKind.ENDED)])
-
     def claims_on(self, port: Port) -> list[Claim]:
         near = self._all if port.size > 1 else [*self._singles.get(port.number, ()), *self._ranges]
         return [claim for claimed, claim in near if claimed.overlaps(port)]
@@ -42,9 +38,6 @@ class PortOwners:
     def owner(self, port: Port) -> Claim | None:
         """The winning claim on a port; None if no project has it."""
         return winner(self.claims_on(port))
-
-    def of_host(self, host: PeerName) -> list[tuple[Port, Claim]]:
-        return [(port, claim) for port, claim in self._all if claim.host == host]
 
     def in_effect(self) -> list[Claim]:
         """The claims of the projects that own their ports, ordered by port."""
@@ -69,6 +62,16 @@ class PortOwners:
 
 def new_claim(port: Port, project: str) -> Claim:
     return Claim(kind=ClaimKind.PORT, project=project, subject=str(port._replace(affinity=False)))
+
+
+def requested_ports(labels: Labels) -> list[Port]:
+    """The ports in a container's label; none if the label is invalid, which ``PublishLabels`` reports."""
+    if labels.one_off or not (text := labels.own.get(LABEL, "").strip()):
+        return []
+    try:
+        return [port for port, _ in parse_ports(ports_in_label(text))]
+    except UserError:
+        return []
 
 
 @lru_cache(4096)

@@ -199,6 +199,8 @@ class Claim(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     claim."""
     is_upgraded: bool = False
     """It dates from 0.16, where services on different hosts could claim the same volume."""
+    is_job: bool = False
+    """Only one-off containers have run for it, so its service normally has no container."""
     is_confirmed: bool = False
     """A user has accepted this project name, so the claim outlasts the directory."""
     is_released: bool = False

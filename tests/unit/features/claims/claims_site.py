@@ -12,6 +12,7 @@ from msgspec import structs
 
 from tulle.core.containers.inventory import ContainerInfo, RunState, Runtime, with_data
 from tulle.core.containers.project_names import ProjectNames
+from tulle.core.containers.records import Complete
 from tulle.core.core import Core
 from tulle.core.node.runner import now
 from tulle.events import Save
@@ -41,6 +42,8 @@ class Site:
     def __init__(self, root: Path) -> None:
         self.root, self.directory = root, root / "shop"
         self.rig, self.other = RecordsRig(), ContainersChannel(HostRecord(host=OTHER, name="h2"))
+        self.completers: list[Complete] = []
+        """Those of the features after the claims."""
         self.role, self.connected = Role.PERMANENT, {ME, OTHER}
         self.records: dict[tuple[str, str], Record] = {}
         self._tasks: list[asyncio.Task[None]] = []
@@ -66,7 +69,7 @@ class Site:
         self.feature = Claims(core)
         core.features = [self.feature]
         rig.inventory.listeners.append(self.feature.container_changed)
-        rig.completers.append(self.feature.complete_record)
+        rig.completers += [self.feature.complete_record, *self.completers]
         self.feature._copies.start = lambda: None  # there is no network namespace to block
         try:
             await self.feature.start()

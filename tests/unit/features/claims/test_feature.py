@@ -82,8 +82,62 @@ async def test_the_first_command_keeps_the_env_files(site: Site, tmp_path: Path)
         file.touch()
     labels = {f"{PROJECT}.config_files": str(compose), f"{PROJECT}.environment_file": f"{one},{other}"}
     command = first_command(await site.create(site.container("db", "data:/data", labels=labels)))
-    assert command.startswith("tulle project up")
-    assert command.endswith(f"-f {compose} --env-file {one} --env-file {other}")
+    assert command == (
+        f"tulle project up -p shop -f {compose} --project-directory {site.directory}"
+        f" --env-file {one} --env-file {other}"
+    )
+
+
+async def test_the_first_command_works_in_any_directory_and_adds_no_override_file(site: Site) -> None:
+    site.hear(DB)
+    site.directory.mkdir()
+    (compose := site.directory / "compose.yaml").touch()
+    db = site.container("db", "data:/data", labels={f"{PROJECT}.config_files": str(compose)})
+    assert first_command(await site.create(db)) == f"tulle project up -p shop -f {compose}"
+    site.hear(Claim(kind=ClaimKind.PORT, project="blog", subject="443/tcp"))
+    await site.create(site.container("web", labels={"tulle.publish": "443"}))
+    assert "tulle project up" not in await site.create(db), "it would fail at the port"
+
+
+async def test_names_in_commands_are_quoted_for_the_shell(site: Site) -> None:
+    site.hear(claim_on("a`b;c", "data"))
+    refusal = await site.create(site.container("backup", "data:/data:ro"))
+    assert r"tulle project claim shop $'a\x60b;c'" in re.findall("`(tulle .*?)`", refusal)
+
+
+@pytest.mark.parametrize("mount", ["data:/data:ro", "data:/data"])
+async def test_a_one_off_backup_with_its_own_directory_does_not_read_the_copy_of_a_moved_volume(
+    site: Site, mount: str
+) -> None:
+    await site.run(site.container("db", "data:/data"))
+    job = site.container("backup", mount, "./dumps:/dumps", labels={"com.docker.compose.oneoff": "True"})
+    assert not await site.create(job)
+    await site.run(job)
+    site.hear(structs.replace(DB, generation=2))
+    await site.idle()
+    refusal = await site.create(structs.replace(job, id="next"))
+    assert "has its data on h2 (the volume data)" in refusal
+    assert "`tulle project claim shop backup` there" in refusal
+
+
+async def test_a_hook_starts_like_its_service_and_an_exited_job_is_reported(site: Site) -> None:
+    await site.run(site.container("backup", "./dumps:/dumps"))
+    site.hear(DB)
+    job = site.container("backup", "data:/data:ro", "./dumps:/dumps", has_run=True)
+    site.rig.disconnect(site.rig.inventory.endpoints_of(job)[0])
+    assert not await site.create(job)
+    assert "the volume data" in provoked_alone(Code.SEPARATE_VOLUME, site.feature.problems())
+    hook = site.container(
+        "backup", "data:/data:ro", "./dumps:/dumps", labels={"com.docker.compose.hook": "x"}
+    )
+    assert not await site.create(structs.replace(hook, id="hook"))
+
+
+async def test_data_is_needed_if_another_host_has_the_project(site: Site) -> None:
+    await site.run(site.container("db", "data:/data"))
+    assert [each.needed for each in site.feature._commands.reports()] == [False]
+    site.hear(claim_on("queue", "jobs"))
+    assert [each.service for each in site.feature._commands.reports() if each.needed] == ["db"]
 
 
 async def test_a_refusal_offers_only_what_is_safe_for_its_mount(site: Site) -> None:
@@ -168,7 +222,9 @@ async def test_a_copy_that_has_lost_stays_cut_off_without_an_owner(site: Site) -
 async def test_an_ephemeral_host_observes_claims_and_makes_none(site: Site) -> None:
     site.role = Role.EPHEMERAL
     site.hear(DB)
-    assert await site.create(site.container("db", "data:/data"))
+    refusal = await site.create(site.container("db", "data:/data"))
+    assert "has its data on h2" in refusal
+    assert "project claim" not in refusal
     await site.run(site.container("web", "uploads:/uploads"))
     assert not [claim for claim in site.rig.channel.project_claims("shop") if claim.host == ME]
     for command in (site.feature._commands.claim, site.feature._commands.release):

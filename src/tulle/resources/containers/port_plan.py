@@ -1,0 +1,66 @@
+"""Decides one host's claims on published ports for one project, as a part of ``claim_plan``.
+
+A claim begins when a backend runs, if its project has the port on another host or is first in the port's
+queue. It ends some time after the host's last container with that port was removed. A claim that has lost
+ends immediately, except in a handover by ``tulle project claim``: that has no gap, because the previous
+project serves until the new owner has a ready backend.
+"""
+
+from collections.abc import Iterable, Mapping, Sequence
+
+import msgspec
+from msgspec import structs
+
+from tulle.resources.containers.claims import FIRST, KEPT_SECONDS, IsDue, aged
+from tulle.resources.containers.dns_records import project_label
+from tulle.resources.containers.port_owners import PortOwners, new_claim, port_in
+from tulle.resources.containers.record import Claim
+from tulle.resources.port_forms import Port
+from tulle.resources.port_queue import InQueue, first_project
+
+KEPT_WITHOUT_PROJECT = 30.0
+"""Seconds for containers without a project: longer than a restart that recreates one, as with a Quadlet."""
+
+
+class PortUse(msgspec.Struct, frozen=True, kw_only=True):
+    """The published ports of one project on one host. ``owners`` has the claims of all projects."""
+
+    owners: PortOwners = PortOwners(())
+    requested: Sequence[Port] = ()
+    """By the labels of its containers, running or not."""
+    served: Sequence[Port] = ()
+    queues: Mapping[Port, Sequence[InQueue] | None] = {}
+    """Of the served ports without an owner, and the claimed ports that another project has won. None while
+    a new daemon has not heard from the other hosts."""
+
+
+def port_claims(project: str, own: Iterable[Claim], use: PortUse, is_due: IsDue) -> list[Claim]:
+    """``own`` are the host's present claims on ports for the project."""
+    owners, claims = use.owners, dict[str, Claim]()
+    for claim in own:
+        if (port := port_in(claim.subject)) is None or owners.endings.of(claim):
+            continue
+        kept, owner = KEPT_SECONDS if project else KEPT_WITHOUT_PROJECT, owners.owner(port) or claim
+        if not any(map(port.overlaps, use.requested)) and is_due(("unused", claim.key), kept):
+            continue
+        if owner.project == project:
+            claims[claim.subject] = aged(_with_rank(claim, owner), is_due, is_in_use=True, has_contact=True)
+        elif owner.generation > claim.generation >= FIRST and not _is_ready(owner, use.queues.get(port)):
+            claims[claim.subject] = claim
+    for port in use.served:
+        new, best = owners.endings.renewed(new_claim(port, project)), owners.owner(port)
+        queue = use.queues.get(port)
+        if best is not None and best.project == project:
+            claims.setdefault(new.subject, _with_rank(new, best))
+        elif best is None and queue is not None and first_project(queue) == project_label(project):
+            claims.setdefault(new.subject, new)
+    return list(claims.values())
+
+
+def _is_ready(owner: Claim, queue: Sequence[InQueue] | None) -> bool:
+    return any(entry.is_ready and entry.project == project_label(owner.project) for entry in queue or ())
+
+
+def _with_rank(claim: Claim, owner: Claim) -> Claim:
+    """All hosts of a project have its best rank, so it keeps that when one of them gives the port up."""
+    return structs.replace(claim, generation=owner.generation, tenure=owner.tenure)
