@@ -4,11 +4,11 @@ import io
 import sys
 from pathlib import Path
 from types import SimpleNamespace
-from unittest.mock import Mock
+from unittest.mock import Mock, create_autospec
 
 import msgspec
 import pytest
-from api.fake_daemon import FakeDaemon
+from api.fake_daemon import FakeDaemon, FakeReports
 from click.testing import CliRunner
 
 from cli.conftest import Run
@@ -17,7 +17,9 @@ from tulle.api.client import Refused
 from tulle.cli.commands import lifecycle
 from tulle.cli.program_name import TULLE, WEAVE
 from tulle.cli.session import Session
+from tulle.features.claims.commands import ClaimReport
 from tulle.report.schema import ContainerReport
+from tulle.resources.containers.record import ClaimKind
 
 
 def test_the_service_still_starts_at_boot(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -63,3 +65,21 @@ def test_on_a_terminal_it_asks_if_containers_are_connected(
     got = tulle(*words, personality=WEAVE if program == "weave" else TULLE)
     assert (got.status, left.called) == (0 if leaves else 1, leaves)
     assert ("would lose their network: netns:web" in got.err) == bool(answer)
+
+
+@pytest.mark.parametrize(("option", "leaves"), [("--force", False), ("--yes", True)])
+def test_it_lists_the_data_that_other_hosts_would_lose_before_it_asks(
+    tulle: Run, daemon: FakeDaemon, monkeypatch: pytest.MonkeyPatch, option: str, leaves: bool
+) -> None:
+    daemon.current = msgspec.structs.replace(daemon.current, containers=[])
+    needed = ClaimReport(ClaimKind.DATA, "shop", "db", "h1", True, "the volume shop_data", needed=True)
+    only_here = ClaimReport(ClaimKind.DATA, "blog", "db", "h1", True, "the volume blog_data")
+    monkeypatch.setattr(FakeReports, "reports", lambda _: [needed, only_here])
+    monkeypatch.setattr("sys.stdin", io.StringIO("n\n"))
+    for stream in sys.stdin, sys.stderr:
+        monkeypatch.setattr(stream, "isatty", lambda: True, raising=False)
+    monkeypatch.setattr(lifecycle, "_leave", left := create_autospec(lifecycle._leave))
+    errors = tulle("cluster", "leave", option).err
+    assert left.called is leaves
+    assert "the data of db of shop (the volume shop_data) leaves the cluster" in errors
+    assert "blog" not in errors

@@ -7,6 +7,7 @@ import click
 
 from tulle.api.client import Client, NotRunning, Refused
 from tulle.api.unix_http import DEFAULT_SOCKET
+from tulle.cli.commands.projects import data_that_would_leave
 from tulle.cli.daemon_process import wait_until_exited
 from tulle.cli.interruptions import despite_hangup
 from tulle.cli.program_name import TULLE, WEAVE
@@ -68,13 +69,16 @@ def leave(session: Session, force: bool, yes: bool, as_json: bool) -> None:
 
     This stops the daemon, and removes its interfaces, firewall rules, networks and state. Containers lose
     their tulle interfaces, and are listed with the commands that connect them again. The installed package
-    and /etc/default/tulle stay. On a terminal, the command asks first if containers are connected.
+    and /etc/default/tulle stay. It lists the data that other hosts would lose. On a terminal, it asks first
+    if there is any, or if containers are connected.
 
     Run it while the daemon runs: otherwise the addresses stay reserved until `host rm` is run for this host.
     """
     service.adopt_settings(session)
-    if not yes and session.personality is TULLE and _is_interactive():  # `weave reset` never asks
-        _confirm_loss_of_containers(session)
+    if session.personality is TULLE:  # `weave reset` never asks
+        _note_all(lost_data := data_that_would_leave(session.client))
+        if not yes and _is_interactive():
+            _confirm_losses(session, loses_data=bool(lost_data))
     password_file = os.path.join(session.state_dir, "password")
     is_service = session.socket == DEFAULT_SOCKET or service.manages(session)
     starts_at_boot = is_service and os.path.lexists(systemctl.AT_BOOT)
@@ -110,20 +114,19 @@ def _is_interactive() -> bool:
     return all(stream is not None and stream.isatty() for stream in (sys.stdin, sys.stderr))
 
 
-def _confirm_loss_of_containers(session: Session) -> None:
-    """Raise UserError if containers may be connected, and the user wants to keep them."""
+def _confirm_losses(session: Session, *, loses_data: bool) -> None:
+    """Raise UserError if containers may be connected or data would be lost, and the user declines that."""
     try:
         connected = [entry for entry in session.client.get_json("ps") if entry["Container"] != EXPOSED_HOST]
     except NotRunning:
         if not service.has_bridge(session):
             return
-        loss = "no daemon is running, but containers may still be connected, and would lose their network"
+        note("no daemon is running, but containers may still be connected, and would lose their network")
     else:
-        if not connected:
+        if names := sorted({entry.get("Name") or entry["Container"] for entry in connected}):
+            note(f"these containers would lose their network: {some_of(names)}")
+        elif not loses_data:
             return
-        names = sorted({entry.get("Name") or entry["Container"] for entry in connected})
-        loss = f"these containers would lose their network: {some_of(names)}"
-    note(loss)
     if not click.confirm("leave the cluster, and delete this host's state?", err=True):
         raise UserError("nothing was changed")
 

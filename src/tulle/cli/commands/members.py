@@ -11,6 +11,7 @@ from typing import Any
 
 import click
 
+from tulle.cli.commands.projects import note_lost_data
 from tulle.cli.completion import complete_hosts
 from tulle.cli.durations import seconds_of
 from tulle.cli.password_file import read_new_password, read_secret
@@ -94,6 +95,7 @@ def revoke(
         _confirm(session.client.post("revoke", body={**body, "preview": True}))
     response = session.client.post("revoke", body=body)
     _print_result(response, as_json, revoked=host)
+    note_lost_data(session)
 
 
 def _read_owner_key(path: str) -> str:

@@ -1,11 +1,11 @@
 """The commands ``project ls``, ``claim`` and ``release``, about who owns data and published ports."""
 
-import shlex
 import sys
 from typing import Any
 
 import click
 
+from tulle.api.client import Client
 from tulle.cli.session import (
     Session,
     inform,
@@ -17,6 +17,7 @@ from tulle.cli.session import (
     say_result,
     say_table,
 )
+from tulle.control_characters import shell_word
 from tulle.errors import UserError
 
 
@@ -74,13 +75,30 @@ def _state_of_host(claim: dict[str, Any]) -> str:
 
 def note_lost_data(session: Session) -> None:
     """List the data whose hosts have left the cluster, after a command that removes a host."""
-    for lost in (claim for claim in session.client.get_json("claims")["claims"] if claim.get("lost")):
-        subject = shlex.join((lost["project"], lost["service"]))
-        note(
-            f"warning: the data of {lost['service']} of {lost['project']} ({lost['detail']}) was on"
-            f" {lost['host']}, so no host starts that service now. Restore it on a host, and run `tulle"
-            f" project claim {subject}` there; or run `tulle project release {subject}` to start without it"
-        )
+    for lost in _claims_with("lost", session.client):
+        note(_about_loss(lost, f"was on {lost['host']}, so no host starts that service now"))
+
+
+def data_that_would_leave(client: Client) -> list[str]:
+    """A warning for each service whose data other hosts need, before this host leaves the cluster."""
+    consequence = "leaves the cluster with this host, so no other host starts that service"
+    return [_about_loss(claim, consequence) for claim in _claims_with("needed", client)]
+
+
+def _claims_with(flag: str, client: Client) -> list[dict[str, Any]]:
+    try:
+        return [claim for claim in client.get_json("claims")["claims"] if claim.get(flag)]
+    except UserError:  # no daemon runs, or it is a Kubernetes node's, which has no claims
+        return []
+
+
+def _about_loss(claim: dict[str, Any], consequence: str) -> str:
+    subject = f"{shell_word(claim['project'])} {shell_word(claim['service'])}"
+    return (
+        f"warning: the data of {claim['service']} of {claim['project']} ({claim['detail']}) {consequence}."
+        f" Restore it on a host, and run `tulle project claim {subject}` there; or run `tulle project release"
+        f" {subject}` to start without it"
+    )
 
 
 @click.command()

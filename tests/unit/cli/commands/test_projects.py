@@ -9,6 +9,7 @@ from unittest.mock import create_autospec
 import pytest
 from api.fake_daemon import FakeDaemon, FakeReports
 
+from tulle.errors import UserError
 from tulle.features.claims.commands import ClaimReport, ProjectCommands, Takeover
 from tulle.resources.containers.record import ClaimKind
 
@@ -47,10 +48,21 @@ def test_claim_asks_before_an_empty_copy_replaces_a_running_service(
     assert ("has no files here" in got.err) == bool(answer)
 
 
-def test_host_rm_lists_the_data_that_is_lost(
+@pytest.mark.parametrize("command", ["host rm --force h3", "host revoke h3"])
+def test_the_removal_of_a_host_lists_the_data_that_is_lost(
+    tulle: Callable[..., Any], daemon: FakeDaemon, monkeypatch: pytest.MonkeyPatch, command: str
+) -> None:
+    lost = ClaimReport(ClaimKind.DATA, "shop", "a queue", "h3", False, "the volume shop_jobs", lost=True)
+    monkeypatch.setattr(FakeReports, "reports", lambda _: [DB, lost])
+    (warning,) = tulle(*command.split()).err.splitlines()
+    assert "the data of a queue of shop (the volume shop_jobs) was on h3" in warning
+    assert "`tulle project claim shop 'a queue'`" in warning
+
+
+def test_a_host_is_removed_where_there_are_no_claims(
     tulle: Callable[..., Any], daemon: FakeDaemon, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    lost = ClaimReport(ClaimKind.DATA, "shop", "queue", "h3", False, "the volume shop_jobs", lost=True)
-    monkeypatch.setattr(FakeReports, "reports", lambda _: [DB, lost])
-    (warning,) = tulle("host", "rm", "--force", "h3").err.splitlines()
-    assert "the data of queue of shop (the volume shop_jobs) was on h3" in warning
+    """As on a Kubernetes node."""
+    missing = create_autospec(FakeReports.reports, side_effect=UserError("not found", 404))
+    monkeypatch.setattr(FakeReports, "reports", missing)
+    assert tulle("host", "rm", "--force", "h3").status == 0
