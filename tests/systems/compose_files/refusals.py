@@ -1,7 +1,7 @@
 """Works out which services of a Compose file a second host refuses, with the daemon's own decisions.
 
 The images are not read. So it misses the anonymous volumes that they declare, and assumes that an image with
-the name of a data store exposes its port.
+the name of a data store exposes its port, unless it is a metrics exporter.
 """
 
 from pathlib import PurePath
@@ -45,4 +45,6 @@ def _container(name: str, service: Section, document: Section) -> LocalContainer
     container = ContainerInfo(
         id=name, runtime=Runtime.DOCKER, image=service.get("image") or "", labels=labels
     )
-    return local_container(with_data(container, mounts, range(1 << 16)))
+    return local_container(
+        with_data(container, mounts, () if "exporter" in container.image else range(1 << 16))
+    )
