@@ -113,7 +113,8 @@ class ServiceStatus:
                     facts,
                     f"read `docker logs {shell_word(crashed[0])}`, and start it again",
                 )
-        owned = {claim.service for claim in self._directory.data_claims(project) if claim.host == self._me}
+        claims = self._directory.data_claims(project)
+        owned = {claim.service for claim in claims if claim.host == self._me and not claim.is_job}
         if missing := owned - running - {replica.service for replica in down if replica.host == self._me}:
             missing -= {container.labels.service for container in self._directory.containers(project)}
             for service in sorted(missing):

@@ -5,6 +5,7 @@ import re
 import shutil
 from collections.abc import AsyncIterator, Callable
 from pathlib import Path
+from unittest.mock import create_autospec
 
 import pytest
 from core.containers.records_rig import ME
@@ -13,8 +14,11 @@ from msgspec import structs
 from features.claims.claims_site import OTHER, Site, claim_on
 from testlib.problem_codes import provoked_alone
 from tulle.core.containers.inventory import Interface, RunState
+from tulle.core.node.rpc import Rpc
 from tulle.errors import UserError
 from tulle.features.claims import watch
+from tulle.features.services.directory import Directory
+from tulle.features.services.status import ServiceStatus
 from tulle.host.containers.local_data import DataMount
 from tulle.node.hosts import Role
 from tulle.problems import Code
@@ -131,6 +135,18 @@ async def test_a_hook_starts_like_its_service_and_an_exited_job_is_reported(site
         "backup", "data:/data:ro", "./dumps:/dumps", labels={"com.docker.compose.hook": "x"}
     )
     assert not await site.create(structs.replace(hook, id="hook"))
+
+
+async def test_a_job_that_has_only_one_off_containers_is_not_missed(site: Site) -> None:
+    await site.run(site.container("web"))
+    for service, is_one_off in (("backup", True), ("db", False)):
+        labels = {"com.docker.compose.oneoff": str(is_one_off)}
+        await site.run(site.container(service, f"./{service}:/data", labels=labels))
+        site.rig.inventory.remove(f"{service}-1")
+    await site.idle()
+    site.feature._core.rpc = create_autospec(Rpc, instance=True)
+    status = ServiceStatus(Directory(site.feature._core), site.rig.channel)
+    assert [problem.topic for problem in status.problems()] == ["shop db"]
 
 
 async def test_data_is_needed_if_another_host_has_the_project(site: Site) -> None:
