@@ -26,16 +26,21 @@ Result = dict[str, list[str]]
 """The differences for each placement. It is empty if the file does not start on a bridge."""
 
 
-def distinct_shapes(directory: Path) -> Iterator[tuple[str, Section]]:
+def shapes_below(directory: Path) -> Iterator[tuple[str, Section]]:
     """In a fixed, shuffled order, so that the first files are a sample of all subdirectories."""
     files = [str(path.relative_to(directory)) for path in directory.rglob("*.y*ml")]
-    seen = set()
     for file in sorted(files, key=_checksum):
         try:
             shape = reduce(load(directory / file))
         except _UNREADABLE as error:
             print(f"{file}: skipped: {error}".splitlines()[0])
-            continue
+        else:
+            yield file, shape
+
+
+def distinct_shapes(directory: Path) -> Iterator[tuple[str, Section]]:
+    seen = set()
+    for file, shape in shapes_below(directory):
         if signature(shape) not in seen:
             seen.add(signature(shape))
             yield file, shape
@@ -66,7 +71,7 @@ def report(file: str, result: Result) -> None:
 
 def list_refusals(directory: Path, limit: int | None) -> int:
     verdicts = []
-    for file, _ in islice(distinct_shapes(directory), limit):
+    for file, _ in islice(shapes_below(directory), limit):
         for service, reason in refusals(load(directory / file)).items():
             print(f"{file}: {service}: {reason or 'starts'}")
             verdicts.append(bool(reason))
