@@ -22,6 +22,7 @@ def main() -> int:
     parser.add_argument(
         "--variant", action="append", default=[], choices=ALL_VARIANTS, help="of all histories"
     )
+    parser.add_argument("--keep-going", action="store_true", help="continue a history after a finding")
     parser.add_argument("--replay", type=Path, metavar="FILE", help="play only this history")
     options = parser.parse_args()
     if reason := engines.missing():
@@ -32,15 +33,14 @@ def main() -> int:
             history = History.parse(options.replay.read_text())
         except (OSError, ValueError) as error:
             parser.error(str(error))
-        return int(replay(options.replay.stem, history) is not None)
+        return int(replay(options.replay.stem, history, options.keep_going) is not None)
 
     deadline, seeds = time.monotonic() + 60 * options.minutes, itertools.count(options.seed)
     steps, failures = 0, []
     while time.monotonic() < deadline and steps < options.total_steps:
         seed = next(seeds)
-        history, finding = play_random(
-            seed, min(options.steps, options.total_steps - steps), deadline, options.variant
-        )
+        length = min(options.steps, options.total_steps - steps)
+        history, finding = play_random(seed, length, deadline, options.variant, options.keep_going)
         steps += len(history.steps)
         if finding:
             failures.append((f"seed-{seed}", history, finding))

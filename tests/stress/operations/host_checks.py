@@ -117,6 +117,15 @@ async def _check_cluster_status(model: Model, host: str) -> str:
     return f"does not report {', '.join(missing)}" if missing else ""
 
 
+def _has_crashed_service(model: Model, host: str) -> bool:
+    """Whether a crash on this host has left a service without a running container, while its project runs.
+    A service that an operator has stopped or removed is not a problem."""
+    running = {(each.project, each.service) for each in model.containers if each.pid and each.project}
+    crashed = (each for each in model.containers if each.host == host and each.id in model.crashed)
+    down = {(each.project, each.service) for each in crashed} - running
+    return not {project for project, _ in down}.isdisjoint(project for project, _ in running)
+
+
 def _possible_problems(model: Model, host: str) -> set[str]:
     """The consequences of the operators' own mistakes, and of past faults."""
     possible = set()
@@ -124,10 +133,8 @@ def _possible_problems(model: Model, host: str) -> set[str]:
         possible.add("addresses-unstable")
     if model.changing_networks():  # Docker cannot change the network of running containers
         possible |= {"network-split", "port-conflict"}
-    running = {(each.project, each.service) for each in model.containers if each.pid and each.project}
-    down = {(each.project, each.service) for each in model.by_id.values()} - running
-    if {project for project, _ in down} & {project for project, _ in running}:
-        possible.add("service-down")  # an operator has crashed or removed its last container
+    if _has_crashed_service(model, host):
+        possible.add("service-down")
     if model.has_one_subnet_twice():
         possible.add("networks-overlap")
     for container, other in itertools.combinations(model.connected, 2):

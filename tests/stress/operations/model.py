@@ -37,6 +37,8 @@ class Model:
         daemon is back, the process may have bound that address."""
         self.down_since_outage: set[str] = set()
         """The IDs of containers that have not run since their host was without its daemon."""
+        self.crashed: set[str] = set()
+        """The IDs of containers whose last run may have ended with a crash: their own, or their host's."""
         self._without_daemon: set[str] = set()
         """The hosts, at the last refresh."""
         self._failed_connects: set[tuple[str, str]] = set()
@@ -116,6 +118,10 @@ class Model:
                 self.orphans.update(found.id for found in self.containers if found.network_owner in owners)
             case [host, "docker", "run", *_, "--ip", address, _] if self.cluster.has_podman(host):
                 self.requested_addresses.add(address)
+            case [host, "crash", name]:
+                self.crashed |= self._ids_of(host, name)
+            case [host, "engine" | "reboot", *_]:
+                self.crashed.update(found.id for found in self.containers if found.host == host and found.pid)
             case [host, "daemon", "stop" | "kill"]:
                 self._stopped_daemons.add(host)
             case [host, "compose", project, _, "down"]:
@@ -168,6 +174,7 @@ class Model:
 
     def note_agreement(self) -> None:
         """All checks have passed, so the exceptions for past removals end."""
+        self.crashed -= {container.id for container in self.containers if container.pid}
         if self.cluster.has_fault:
             return
         self.removed_networks = {

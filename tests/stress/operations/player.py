@@ -20,6 +20,8 @@ from stress.operations.stale_clients import StaleClients
 from stress.operations.workloads import FIXED_PREFIX, HOSTS, SHARED_NETWORK
 
 _PATIENCE, _PATIENCE_AFTER_FAULT = 20 * SLOWNESS, 60 * SLOWNESS
+_SHORT_PATIENCE = 10
+"""For histories that continue after a finding, which expect many."""
 _MAX_CONCURRENT_CHECKS, _MAX_LISTED = 100, 8
 
 _FAULT = re.compile(r"(h\d) (daemon|engine|reboot|partition|heal)\b")
@@ -41,6 +43,9 @@ class Player:
     def __init__(self, model: Model) -> None:
         self.model, self.cluster = model, model.cluster
         self.played: list[str] = []
+        self.findings: list[Finding] | None = None
+        """If it is a list, the history continues after a finding, without the check that has failed."""
+        self._failed_checks: set[str] = set()
         self._connections = OpenConnections(self.model)
         self._stale_clients = StaleClients(self.model)
         self.cluster.lab.at_end(self._connections.close)
@@ -55,6 +60,14 @@ class Player:
         # After a crash of Docker, closing TCP sockets keep a namespace and Docker's veth for 100 s.
         asyncio.run(self._converge(leaks.checks, _PATIENCE_AFTER_FAULT))
         self._check_logs()
+
+    def _report(self, finding: Finding, *titles: str) -> None:
+        """``titles`` are those of the checks that have failed."""
+        if self.findings is None:
+            raise finding
+        print(f"FINDING {finding}", flush=True)
+        self.findings.append(finding)
+        self._failed_checks.update(titles)
 
     def _play_and_repair(self, steps: Iterable[str]) -> None:
         for step in steps:
@@ -82,13 +95,18 @@ class Player:
         with ThreadPoolExecutor() as pool:
             list(pool.map(partial(self._execute, impaired), step.split(CONCURRENTLY)))
         executed = time.monotonic()
-        asyncio.run(self._converge(self._checks, _PATIENCE_AFTER_FAULT if is_fault else _PATIENCE))
+        patience = _PATIENCE_AFTER_FAULT if is_fault else _PATIENCE
+        asyncio.run(self._converge(self._checks, patience if self.findings is None else _SHORT_PATIENCE))
         print(f"    commands {executed - began:.1f} s, checks {time.monotonic() - executed:.1f} s")
         self._check_logs()
         self._end_step()
 
+    def _check_stale_clients(self) -> None:
+        if wrong := asyncio.run(self._stale_clients.wrong_replies()):
+            self._report(Finding("wrong-container", "\n  ".join(wrong[:_MAX_LISTED])))
+
     def _end_step(self) -> None:
-        asyncio.run(self._stale_clients.check())
+        self._check_stale_clients()
         self.model.note_agreement()
         if not self.cluster.has_fault:
             self.cluster.wait_connected()
@@ -101,7 +119,7 @@ class Player:
             if error := self._error_of(command):
                 print(f"    {command}: {error}", flush=True)
                 if command.split()[0] not in impaired and not self._is_expected(command, error):
-                    raise Finding("command", f"{command}: {error}")
+                    self._report(Finding("command", f"{command}: {error}"))
                 self.model.note_failure(command)
 
     def _error_of(self, command: str) -> str:
@@ -143,7 +161,11 @@ class Player:
 
         async def run(title: str) -> str:
             async with slots:
-                return await checks[title]()
+                try:
+                    return "" if title in self._failed_checks else await checks[title]()
+                except Finding as finding:
+                    self._report(finding, title)
+                    return ""
 
         self.model.refresh()
         checks = dict(list_checks())
@@ -154,7 +176,8 @@ class Player:
             if failures and is_last_round:
                 lines = (f"\n  {title}: {result}" for title, result in failures.items())
                 listed = "".join(itertools.islice(lines, _MAX_LISTED))
-                raise Finding(next(iter(failures)).split()[0], f"{len(failures)} checks fail{listed}")
+                kind = next(iter(failures)).split()[0]
+                self._report(Finding(kind, f"{len(failures)} checks fail{listed}"), *failures)
             if failures:
                 await asyncio.sleep(self.retry_interval)
             checks = (

@@ -40,7 +40,7 @@ LOGS = Path(__file__).parents[3] / "build/operations"
 
 
 def play_random(
-    seed: int, length: int, deadline: float, variants: Collection[str]
+    seed: int, length: int, deadline: float, variants: Collection[str], keep_going: bool = False
 ) -> tuple[History, Finding | None]:
     """``variants`` apply in addition to the seed's."""
     generators = {INSTALLED: InstalledGenerator, FURNISHED: FurnishedGenerator, HURRIED: HurriedGenerator}
@@ -50,11 +50,12 @@ def play_random(
         generated = itertools.islice(generator(model, seed).steps(), length)
         return itertools.takewhile(lambda _: time.monotonic() < deadline, generated)
 
-    return play(f"seed-{seed}", tuple(dict.fromkeys((*generator.variants_of(seed), *variants))), steps)
+    all_variants = tuple(dict.fromkeys((*generator.variants_of(seed), *variants)))
+    return play(f"seed-{seed}", all_variants, steps, keep_going)
 
 
-def replay(name: str, history: History) -> Finding | None:
-    return play(name, history.variants, lambda _: history.steps)[1]
+def replay(name: str, history: History, keep_going: bool = False) -> Finding | None:
+    return play(name, history.variants, lambda _: history.steps, keep_going)[1]
 
 
 def create_player(lab: Lab, variants: Collection[str]) -> Player:
@@ -68,13 +69,16 @@ def create_player(lab: Lab, variants: Collection[str]) -> Player:
 
 
 def play(
-    name: str, variants: tuple[str, ...], steps: Callable[[Model], Iterable[str]]
+    name: str, variants: tuple[str, ...], steps: Callable[[Model], Iterable[str]], keep_going: bool = False
 ) -> tuple[History, Finding | None]:
     print(f"=== {name}: cluster", *variants, flush=True)
     with Lab() as lab:
         player = create_player(lab, variants)
+        player.findings = [] if keep_going else None
         try:
             player.play(steps(player.model))
+            if player.findings:
+                raise player.findings[0]
         except Exception as error:  # such as a daemon that does not start; a long run must continue
             finding = error if isinstance(error, Finding) else Finding("lab", traceback.format_exc())
             history = History(variants, tuple(player.played))

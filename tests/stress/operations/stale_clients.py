@@ -5,7 +5,7 @@ from typing import NamedTuple
 
 from stress.operations import probes
 from stress.operations.containers import Container, Network
-from stress.operations.history import INSTALLED, Finding
+from stress.operations.history import INSTALLED
 from stress.operations.model import Model
 from stress.operations.workloads import CONTAINER_NAMES
 
@@ -20,10 +20,12 @@ class _Lookup(NamedTuple):
 
 
 class StaleClients:
-    """Each container is such a client for its neighbours' services and container names."""
+    """Each container is such a client for its neighbours' services and container names.
 
-    def __init__(self, model: Model) -> None:
-        self._model = model
+    ``is_strict``: no network may keep Docker's allocator, even if ``status`` reports that."""
+
+    def __init__(self, model: Model, is_strict: bool = False) -> None:
+        self._model, self._is_strict = model, is_strict
         self._answers: dict[_Lookup, dict[str, Container]] = {}
         """The first answer to each lookup: its addresses, and the containers that had them."""
 
@@ -55,37 +57,38 @@ class StaleClients:
         if found := {address: holders[address] for address in answer if address in holders}:
             self._answers[lookup] = found
 
-    async def check(self) -> None:
-        """Call this after all checks have passed, so that new containers are reachable. Raises Finding."""
+    async def wrong_replies(self) -> list[str]:
+        """Call this after all checks have passed, so that new containers are reachable."""
         clients = {
             (client.pid, endpoint.id, network): client
             for client in self._model.connected
             for network, endpoint in client.endpoints.items()
         }
         self._answers = {lookup: found for lookup, found in self._answers.items() if lookup[:3] in clients}
-        await asyncio.gather(
+        results = await asyncio.gather(
             *(
-                self._check(clients[lookup[:3]], lookup.network, address, server)
+                self._check(clients[lookup[:3]], lookup, address, server)
                 for lookup, answer in self._answers.items()
                 for address, server in answer.items()
             )
         )
+        return list(filter(None, results))
 
-    async def _check(self, client: Container, network: Network, address: str, server: Container) -> None:
+    async def _check(self, client: Container, lookup: _Lookup, address: str, server: Container) -> str:
+        network = lookup.network
         holders = (other for other in self._model.connected if network in other.endpoints)
         is_moved = any(
             other.endpoints[network].address == address and other.id != server.id for other in holders
         )
         other = self._model.by_id.get(await probes.responder(client.namespace, address, expected=is_moved))
         if other is None or other.id == server.id or self._is_same_service(other, server):
-            return
+            return ""
         if address in other.fixed_addresses.values() or address in self._model.requested_addresses:
-            return  # an operator has given it this address
-        if await asyncio.to_thread(self._is_announced, server.host):
-            return
-        raise Finding(
-            "wrong-container", f"{client} has {address} for {server} on {network.name}, and reached {other}"
-        )
+            return ""  # an operator has given it this address
+        if not self._is_strict and await asyncio.to_thread(self._is_announced, server.host):
+            return ""
+        self._answers.pop(lookup, None)
+        return f"{client} has {address} for {server} on {network.name}, and reached {other}"
 
     def _is_announced(self, host: str) -> bool:
         """Whether the host's ``status`` says that Docker chooses its addresses."""

@@ -1,21 +1,22 @@
-"""The oracle: every acknowledged write is in the one database, its owner serves, a port is answered only by
-its own project, and bystanders keep serving."""
+"""The oracle: each store is in use only on its owner, every acknowledged write is in the one database, a port
+is answered only by its own project, and bystanders keep serving."""
 
 import asyncio
 import itertools
 from functools import partial
 from pathlib import Path
 
+from lab.lookups import NAME_SERVER
 from stress.operations import probes
 from stress.operations.containers import Container
 from stress.operations.history import Finding
+from stress.operations.hurried.data import Data
 from stress.operations.hurried.model import HurriedModel
 from stress.operations.hurried.workloads import (
     BYSTANDERS,
     PROJECTS,
     PUBLISHED_PORT,
     ROWS,
-    SHARED_DATA,
     WIKI_PORT,
     lan_address,
 )
@@ -29,12 +30,15 @@ def checks(model: HurriedModel) -> Checks:
     for project in PROJECTS:
         for web in model.running(project, "web"):
             yield f"database of {web}", partial(_check_client, model, web)
-        for db in (one for one in model.containers if (one.project, one.service) == (project, "db")):
+        for db in model.running(project, "db"):
             yield f"database {db}", partial(_check_database, model, db)
-        for backup in model.running(project, "backup"):
-            yield f"reader {backup}", partial(_check_reader, model, backup)
-        for name, services in SHARED_DATA.items():
-            yield f"split of {name} of {project}", partial(_check_one_host, model, project, services)
+    for data in model.data:
+        yield f"split of {data}", partial(_check_copies, model, data)
+        for container in model.of_services(data.project, *data.store.writers, *data.store.readers):
+            if container.host == data.owner:
+                yield f"owner {container}", partial(_check_owner, model, container)
+            elif container.pid:
+                yield f"copy {container}", partial(_check_second_copy, model, data, container)
     for host in model.cluster.present:
         yield f"port on {host}", partial(_check_port, model, host)
     for container in model.containers:
@@ -48,14 +52,15 @@ def _address_of(model: HurriedModel, host: str) -> str:
 
 async def _write(model: HurriedModel, project: str, namespace: str, address: str, port: int = 80) -> str:
     """The host whose database has acknowledged a new row; empty if none has. Raises Finding."""
-    row = f"row{next(_row_numbers)}"
-    reply = await probes.request(namespace, address, port, f"{row}\n".encode())
-    if (server := model.by_id.get(reply.strip())) is None:
+    row, database = f"row{next(_row_numbers)}", model.databases[project]
+    if (server := model.by_id.get(await probes.request(namespace, address, port, row.encode()))) is None:
         return ""
     if (server.project, server.service) != (project, "db"):
         raise Finding("split", f"{server} of {server.project} replies as the database of {project}")
-    if wrong := model.judge_write(project, server, row):
-        raise Finding("split", wrong)
+    if wrong := database.judge_use(server):
+        raise Finding("split", f"{wrong}, and has acknowledged a write")
+    if server.host == database.owner:
+        database.rows.add(row)
     return server.host
 
 
@@ -74,23 +79,9 @@ async def _check_client(model: HurriedModel, web: Container) -> str:
 
 async def _check_database(model: HurriedModel, db: Container) -> str:
     cluster, database = model.cluster, model.databases[db.project]
-    replied = ""
-    if db.pid and db.docker_port:
-        replied = await _write(
-            model, db.project, cluster.visitor, _address_of(model, db.host), db.docker_port
-        )
-    if db.host in cluster.without_daemon:
+    replied = await _write(model, db.project, cluster.visitor, _address_of(model, db.host), db.docker_port)
+    if db.host != database.owner or db.host in cluster.without_daemon:
         return ""
-    if db.host != database.owner:
-        if not db.pid or not database.owner or db.host not in database.informed:
-            return ""
-        problems = await asyncio.to_thread(cluster.problems, db.host)
-        return "" if "second-copy" in problems else "is a second copy, and `status` does not report it"
-    if not db.pid:  # Podman never repeats a start that has failed without the daemon
-        stays_down = (
-            not db.is_podman and (db.is_restarting or db.restart_error) and db.id not in model.refused
-        )
-        return f"is the owner, but stays down: {db.restart_error}" if stays_down else ""
     if not replied:
         return "is the owner, but does not reply at its `ports`"
     acknowledged, file = set(database.rows), Path(f"/proc/{db.pid}/root{ROWS}")
@@ -103,37 +94,65 @@ async def _check_database(model: HurriedModel, db: Container) -> str:
     return ""
 
 
-async def _serves(model: HurriedModel, container: Container) -> bool:
-    address = _address_of(model, container.host)
-    reply = await probes.responder(model.cluster.visitor, address, container.docker_port, expected=False)
-    return reply == container.id
+async def _is_in_use(model: HurriedModel, container: Container) -> bool:
+    """Whether it has connections in any direction: a worker needs no clients to take jobs."""
+    visitor = model.cluster.visitor
+    clients = [
+        (web.namespace, endpoint.address, 80)
+        for web in model.running(container.project, "web")
+        for endpoint in container.endpoints.values()
+    ]
+    if container.docker_port:
+        clients.append((visitor, _address_of(model, container.host), container.docker_port))
+    source, *replies = await asyncio.gather(
+        probes.source_address(container.namespace, visitor, NAME_SERVER),
+        *(probes.responder(*client, expected=False) for client in clients),
+    )
+    return bool(source) or container.id in replies
 
 
-async def _check_reader(model: HurriedModel, backup: Container) -> str:
-    database = model.databases[backup.project]
-    knows_owner = database.owner and backup.host in database.informed and not database.is_unclaimed
-    if not knows_owner or backup.host in (database.owner, *model.cluster.without_daemon):
+async def _check_copies(model: HurriedModel, data: Data) -> str:
+    writers = model.running(data.project, *data.store.writers)
+    uses = await asyncio.gather(*(_is_in_use(model, writer) for writer in writers))
+    in_use = list(itertools.compress(writers, uses))
+    for one, other in itertools.combinations(in_use, 2):
+        if one.host != other.host and model.cluster.are_connected(one.host, other.host):
+            return f"both {one} and {other} are in use"
+    return "; ".join(filter(None, map(data.judge_use, in_use)))
+
+
+async def _check_owner(model: HurriedModel, container: Container) -> str:
+    if container.host in model.cluster.without_daemon:
         return ""
-    return f"reads a copy, but the data is on {database.owner}" if await _serves(model, backup) else ""
+    if container.pid:
+        return "" if await _is_in_use(model, container) else "is cut off"
+    # Podman never repeats a start that has failed without the daemon.
+    may_stay_down = container.is_podman or container.id in model.refused
+    is_down = container.is_restarting or container.restart_error
+    return f"stays down: {container.restart_error}" if is_down and not may_stay_down else ""
 
 
-async def _check_one_host(model: HurriedModel, project: str, services: tuple[str, ...]) -> str:
-    running = [container for service in services for container in model.running(project, service)]
-    if model.cluster.has_fault or len({container.host for container in running}) < 2:
+async def _check_second_copy(model: HurriedModel, data: Data, container: Container) -> str:
+    if not data.is_foreign_on(container.host):
         return ""
-    hosts = {container.host for container in running if await _serves(model, container)}
-    return f"it is in use on {sorted(hosts)}" if len(hosts) > 1 else ""
+    if await _is_in_use(model, container):
+        return f"is not cut off, although {data} is {f'on {data.owner}' if data.owner else 'outdated there'}"
+    if container.host in model.cluster.without_daemon:
+        return ""
+    problems = await asyncio.to_thread(model.cluster.problems, container.host)
+    return "" if "second-copy" in problems else "is a second copy, and `status` does not report it"
 
 
 async def _check_port(model: HurriedModel, host: str) -> str:
-    cluster = model.cluster
-    is_expected = bool(model.running(model.port_owner, "web")) and not cluster.has_fault
-    ask = partial(probes.responder, cluster.visitor, _address_of(model, host), PUBLISHED_PORT)
-    replies = await asyncio.gather(*(ask(expected=is_expected) for _ in range(_PORT_REQUESTS)))
-    for server in filter(None, map(model.by_id.get, replies)):
-        if wrong := model.judge_port(host, server):
+    expected = model.port.expected
+    ask = partial(probes.responder, model.cluster.visitor, _address_of(model, host), PUBLISHED_PORT)
+    replies = await asyncio.gather(*(ask(expected=bool(expected)) for _ in range(_PORT_REQUESTS)))
+    servers = [model.by_id[reply] for reply in replies if reply in model.by_id]
+    for server in servers:
+        if wrong := model.port.judge_reply(host, server):
             raise Finding("port", wrong)
-    return f"{model.port_owner} does not reply" if is_expected and not all(replies) else ""
+    is_served = sum(server.project in expected for server in servers) == _PORT_REQUESTS
+    return f"{' or '.join(sorted(expected))} does not reply" if expected and not is_served else ""
 
 
 async def _check_bystander(model: HurriedModel, bystander: Container) -> str:

@@ -1,29 +1,44 @@
-"""The player, which judges refusals, and gives a second copy its time to hear of the owner."""
+"""The player, which judges and follows refusals, and gives a second copy its time to hear of the owner."""
 
 import asyncio
 import re
 import shlex
 from collections.abc import Callable, Iterable
+from typing import NamedTuple
 
+from lab import CommandFailed
 from stress.operations.history import CONCURRENTLY, Finding
 from stress.operations.hurried import checks
 from stress.operations.hurried.cluster import HurriedCluster
 from stress.operations.hurried.model import HurriedModel
-from stress.operations.hurried.workloads import PROJECTS
+from stress.operations.hurried.workloads import services_of
 from stress.operations.model import Checks
 from stress.operations.player import Player
+from stress.operations.stale_clients import StaleClients
 
 GRACE = 5.0
-"""Seconds after hosts have reconnected for which a copy that could not know of the claim may serve."""
-_SPREADS = re.compile(
-    r" (heal|returns|join|remove|claim|on-bridge|restore|daemon start|reboot|engine|down -v)\b| & "
+"""Seconds in which connected hosts must have applied each other's news."""
+_MAX_REFUSALS = 4
+"""For one command. A first command can be refused for the port, or for a concurrent start."""
+_SPREADS = re.compile(r" (heal|returns|join|remove|daemon start|reboot|engine)\b| & ")
+"""After these steps, hosts may have news for each other that the model has not seen."""
+_REFUSAL = re.compile(
+    r"(?:the service (\S+) of \S+ has (?:its data|only an outdated copy)|port \S+ of all hosts)"
+    r"([^`]*)(?:`([^`]+)`)?"
 )
-"""After these steps, hosts may have news for each other."""
-_REFUSED_DATA = re.compile(
-    r"the service (\S+) of \S+ has (?:its data on|only an outdated copy)[^`]*`([^`]+)`"
-)
-"""The service, and the first command."""
-_REFUSED_PORT = re.compile(r"port 8001\S* .*project")
+
+
+class _Refusal(NamedTuple):
+    """``service`` is empty if it is about the port. ``advice`` is its first command."""
+
+    service: str
+    facts: str
+    advice: list[str]
+
+    @classmethod
+    def find(cls, error: str) -> _Refusal | None:
+        found = _REFUSAL.search(error)
+        return cls(found[1] or "", found[2], shlex.split(found[3] or "")) if found else None
 
 
 class HurriedPlayer(Player):
@@ -32,6 +47,7 @@ class HurriedPlayer(Player):
     _step = ""
 
     def play(self, steps: Iterable[str]) -> None:
+        self._stale_clients = StaleClients(self.model, is_strict=True)
         self._play_and_repair(steps)
 
     def _prepare(self, step: str) -> tuple[set[str], bool]:
@@ -40,56 +56,87 @@ class HurriedPlayer(Player):
         return impaired, is_fault or bool(_SPREADS.search(step))
 
     def _error_of(self, command: str) -> str:
-        host, verb, *words = command.split()
-        if not self.cluster.applies(command):
+        if not self.model.applies(command):
             return ""
-        if verb == "claim":  # a user who moves a database knows where it is
-            database = self.model.databases[words[0]]
-            if not database.owner or database.is_unclaimed or host not in database.informed:
-                return ""
-        if verb in ("on-bridge", "restore") and not self.model.is_new(words[0]):
-            return ""
-        if not (error := super()._error_of(command)):
-            self.model.note_success(command)
-        elif verb == "compose" and (refusal := _REFUSED_DATA.search(error)):
-            self._follow(command, shlex.split(refusal[2]))
+        error = self._attempt(command)
+        if not error and command.split()[1] == "one-off":
+            self._report(Finding("split", f"{command} runs on a host that does not have the data"))
+        for _ in range(_MAX_REFUSALS):
+            if (refusal := _Refusal.find(error)) is None:
+                break
+            print(f"    {command}: {error}", flush=True)
+            self._judge(command, refusal)
+            error = self._follow(command, refusal)
         return error
 
-    def _follow(self, command: str, advice: list[str]) -> None:
-        """Run the first command of a refusal. Only a start on another host may make it fail."""
-        host, _, project, version, *_ = command.split()
-        if advice[0] == "tulle":
-            self.cluster.engines[host].host.try_tulle(*advice[1:])
-            return
-        error = super()._error_of(
-            f"{host} compose {project} {version} {' '.join(advice[advice.index('up') :])}"
-        )
-        if error and not (_SPREADS.search(self._step) or self.cluster.has_fault):
-            raise Finding("advice", f"after {command}, `{shlex.join(advice)}` fails: {error}")
+    def _attempt(self, command: str) -> str:
+        if not (error := super()._error_of(command)):
+            self.model.note_success(command)
+        self.model.refresh()
+        return error
 
-    def _is_expected(self, command: str, error: str) -> bool:
-        host, verb, *words = command.split()
-        if verb == "compose" and (refusal := _REFUSED_DATA.search(error)):
-            is_concurrent = CONCURRENTLY in self._step
-            has_no_owner = not self.model.databases[words[0]].owner or refusal[1] not in ("db", "backup")
-            return self.model.may_refuse_service(words[0], refusal[1], host) or (
-                is_concurrent and has_no_owner
+    def _judge(self, command: str, refusal: _Refusal) -> None:
+        host, _, project, *_ = command.split()
+        if not refusal.service:
+            if not self.model.port.may_refuse(project, host):
+                self._report(Finding("refusal", f"{command} is refused for the project's own port"))
+            return
+        data = self.model.data_of(project, refusal.service)
+        if data and not data.owner and CONCURRENTLY in self._step:
+            return  # the winner may not have started yet
+        if data is None or not data.may_refuse(host):
+            self._report(
+                Finding("refusal", f"{command}: nothing should stop {refusal.service}:{refusal.facts}")
             )
-        if verb == "compose" and _REFUSED_PORT.search(error):
-            return self.model.port_owner != words[0] or self.model.has_returned(host)
-        return super()._is_expected(command, error)
+        elif missing := data.hosts_in_refusal(host) - set(re.findall(r"\bh\d\b", refusal.facts)):
+            self._report(Finding("refusal", f"{command} does not name {sorted(missing)}:{refusal.facts}"))
+
+    def _follow(self, command: str, refusal: _Refusal) -> str:
+        """Run a refusal's first command. Returns the next refusal, if the daemon could not foresee it: it
+        does not read Compose files, so it knows a project's port only from a container."""
+        if not refusal.advice:
+            return ""
+        host, _, project, version, *_ = command.split()
+        before, error = self._stored(host, project), ""
+        knows_port = any(web.host == host for web in self.model.of_services(project, "web"))
+        try:
+            self.cluster.run_in_project(host, project, *refusal.advice)
+        except CommandFailed as failure:
+            error = " ".join(failure.stderr.split()) or f"exit status {failure.returncode}"
+        self.model.refresh()
+        advice, again = f"after {command}, `{shlex.join(refusal.advice)}`", _Refusal.find(error)
+        if lost := before - self._stored(host, project):
+            self._report(Finding("advice", f"{advice} deletes {sorted(lost)}"))
+        if again and (CONCURRENTLY in self._step or not (again.service or knows_port)):
+            return error
+        if error:
+            self._report(Finding("advice", f"{advice} fails: {error}"))
+        elif " project up" in advice and (down := self._owned_but_down(host, project, version)):
+            self._report(Finding("advice", f"{advice} does not start {down}, whose data is here"))
+        return ""
+
+    def _stored(self, host: str, project: str) -> set[str]:
+        """The stores of which a host has a copy."""
+        stores = (data for data in self.model.data if data.project == project)
+        return {str(data) for data in stores if data.has_copy_on(host)}
+
+    def _owned_but_down(self, host: str, project: str, version: str) -> list[str]:
+        return [
+            service
+            for service in services_of(version)
+            if (data := self.model.data_of(project, service))
+            and data.owner == host
+            and not data.may_refuse(host)
+            if all(container.host != host for container in self.model.running(project, service))
+        ]
 
     async def _converge(self, list_checks: Callable[[], Checks], seconds: float) -> None:
         model = self.model
         model.refresh()
-        has_rivals = all(model.running(project, "web") for project in PROJECTS) or any(
-            db.host != database.owner
-            for project, database in model.databases.items()
-            for db in model.running(project, "db")
-        )
-        if _SPREADS.search(self._step):
+        if _SPREADS.search(self._step) or any(data.has_changed for data in model.data):
             self.cluster.wait_connected()
-            await asyncio.sleep(GRACE if has_rivals or re.search(" down -v| restore ", self._step) else 1)
+            await asyncio.sleep(GRACE)
+            model.refresh()
         model.note_contacts()
         await super()._converge(list_checks, seconds)
 
@@ -97,4 +144,7 @@ class HurriedPlayer(Player):
         return checks.checks(self.model)
 
     def _end_step(self) -> None:
+        self._check_stale_clients()
         self.model.note_contacts()
+        self.model.note_agreement()
+        asyncio.run(self._stale_clients.resolve_new_names())
