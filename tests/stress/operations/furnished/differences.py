@@ -36,7 +36,7 @@ ACCEPTED = (
     Difference(
         rf"{_FILTERED_ROUTER}|app\d@{BRIDGE_NETWORK} to outside at vxlan/4: nothing / .*",
         "dev/cluster.md",
-        "replies from port 6784 of any machine look forged",
+        "That applies to replies from UDP port 6784 of any machine",
         cause=_FILTERED_ROUTER,
     ),
     Difference(
