@@ -144,6 +144,24 @@ def test_a_bridge_that_is_connected_while_the_daemon_is_down_opens_no_port(
     engine.docker("rm", "--force", "moved", "peer")
 
 
+@pytest.mark.gate
+def test_a_first_bridge_is_closed_until_the_daemon_has_seen_it(shared: tuple[Engine, Host, Host]) -> None:
+    engine = shared[0]
+    engine.docker("network", "create", "first")
+    serve(engine, "vault", "-l", f"{LABEL}=teller:5432")
+    for name in ("teller", "visitor"):
+        serve(engine, name, network="first")
+    wait_until(lambda: "teller:5432" in engine.host.tulle("policy", "ls", "vault"))
+    engine.host.stop()
+    engine.docker("network", "connect", "first", "vault")
+    reached = reaches(engine, "visitor", "vault")
+    engine.host.relaunch()
+    wait_until(lambda: reaches(engine, "teller", "vault"), what="the listed client")
+    assert not reached
+    assert not reaches(engine, "visitor", "vault")
+    engine.docker("rm", "--force", "vault", "teller", "visitor")
+
+
 def test_ports_stay_open_on_a_default_deny_network(shared: tuple[Engine, Host, Host]) -> None:
     engine, _, stranger = shared
     engine.docker("network", "create", "-d", "tulle", "-o", "tulle.closed=true", "closed")

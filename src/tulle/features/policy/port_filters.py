@@ -1,5 +1,6 @@
 """Keeps the filter for networks of other drivers (``host/containers/port_filter.py``) up to date in each
-container that has allow rules, and such a network or ``ports``.
+container that has allow rules. It is there even without such a network, because the engine can connect one
+at any time without asking tulle.
 
 The clients of its ``ports`` are ``outside``, except at ports that are bound only to the loopback. Containers
 on its bridges need a rule with their name (``neighbours``) or address. A network's default deny does not
@@ -115,7 +116,7 @@ class PortFilters:
         container = self._inventory.of(endpoint)
         needs_check = self._joined.get(endpoint.veth) or (
             container is not None
-            and (container.has_port_bindings or container.public_ports or self._is_ruled_elsewhere(endpoint))
+            and (container.has_port_bindings or container.public_ports or self._has_rules(endpoint))
         )
         namespace = endpoint.container.namespace
         if namespace and (needs_check or namespace in self._written):
@@ -162,21 +163,19 @@ class PortFilters:
         others = (each for each in container.interfaces if each.address or each.mac)
         return frozenset(each.network_id for each in others if not self._endpoints.at(each.veth))
 
-    def _is_ruled_elsewhere(self, endpoint: Endpoint) -> bool:
-        return (
-            self.has_other_networks(endpoint)
-            and self._enforcer.decision_for_ports(endpoint).access is Access.BY_RULES
-        )
+    def _has_rules(self, endpoint: Endpoint) -> bool:
+        return self._enforcer.decision_for_ports(endpoint).access is Access.BY_RULES
+
+    def _refuses_other_clients(self, endpoint: Endpoint) -> bool:
+        """Whether the filter refuses anybody now, and does not only await a later network."""
+        is_filtered = isinstance(self._written.get(endpoint.container.namespace), _Filter)
+        return is_filtered and (self.has_other_networks(endpoint) or bool(self.restricted_at(endpoint)))
 
     def _access_at(self, endpoint: Endpoint, planned: Rules | Reset | None) -> OtherAccess | None:
         """Who may connect over other networks and ``ports``; None: everybody, or it is not known."""
         container = self._inventory.of(endpoint)
         decision = self._enforcer.decision_for_ports(endpoint, planned)
         if container is None or decision.access is not Access.BY_RULES:
-            return None
-        if not (
-            self.has_other_networks(endpoint) or restricted_ports(decision.rules, container.public_ports)
-        ):
             return None
         on_loopback = port_ranges(_numbers(container.bound_ports) - _numbers(container.public_ports))
         if not (networks := self._other_networks(container)):
@@ -207,7 +206,7 @@ class PortFilters:
             self._written.pop(namespace, None)
             self._since.pop(namespace, None)
             self._on_networks.pop(namespace, None)
-        elif is_privileged and isinstance(self._written.get(namespace), _Filter):
+        elif is_privileged and any(map(self._refuses_other_clients, endpoints)):
             age = time.monotonic() - self._since.setdefault(namespace, time.monotonic())
             return min(max(age / 2, MIN_INTERVAL), MAX_INTERVAL)
         return None
