@@ -145,14 +145,11 @@ def test_leaving_removes_the_kernel_state_and_hands_over_the_addresses(lab: Lab)
     wait_until(lambda: one.owners() == {one.short}, what="the first host has all addresses")
 
 
-@pytest.mark.parametrize(
-    ("route", "mtu"),
-    [("-4 route add default dev eth0", 1376), ("-6 route add default dev eth0", 1370)],
-    ids=["ipv4", "ipv6"],
-)
+@pytest.mark.parametrize(("route", "mtu"), [("", 1370), ("mtu 1450", 1340)], ids=["ethernet", "tunnel"])
 def test_init_and_join_use_the_mtu_that_fits_the_uplink(lab: Lab, route: str, mtu: int) -> None:
+    """1370 leaves room for a later host with IPv6, although the first host has only IPv4."""
     first, second = lab.make_hosts(2)
-    first.run("ip", *route.split())
+    first.ip(f"route add default dev eth0 {route}")
     first.tulle("init")
     second.tulle("join", "--invitation", first.invite(), first.address)
     assert [host.report()["MTU"] for host in (first, second)] == [mtu, mtu]

@@ -9,7 +9,8 @@ from tulle.cli.setup import uplink_mtu
     ("ipv4", "ipv6", "chosen"),
     [
         (None, None, None),
-        (1500, None, None),
+        (1500, None, "1370"),
+        (9000, None, "1370"),
         (None, 1500, "1370"),
         (1500, 1500, "1370"),
         (1450, None, "1340"),

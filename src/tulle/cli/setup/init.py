@@ -48,7 +48,7 @@ def init(
     The daemon runs as a service, which also starts at boot. `host add` and `host invite` admit further hosts,
     so nobody needs to know the cluster's random password.
 
-    The default MTU is lowered if this host's uplink needs that, for example to 1370 if it has IPv6.
+    The MTU is fitted to this host's default route. It is at most 1370, which also fits hosts with IPv6.
     """
     session: Session = ctx.obj
     if unauthenticated and password_file is not None:
