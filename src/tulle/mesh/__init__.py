@@ -10,7 +10,7 @@ The mesh need not be complete: peers relay messages for each other.
   ``eviction`` chooses a link to close at the limit.
 - ``topology`` has the graph and the routes, which ``topology_updates`` keeps current.
 - ``gossip`` replicates the state of each ``channel``.
-- Identities and addresses: ``peername``, ``short_ids``, ``peer_summary``, ``peer_addresses``.
+- Identities and addresses: ``peername``, ``short_ids``, ``peer_summary``, ``peer_addresses``, ``moves``.
 - Timing and limits: ``outages``, ``load``, ``token_bucket``, ``tcp_options``.
 
 The package does no I/O and reads no clock: time and randomness are arguments, and effects are returned as

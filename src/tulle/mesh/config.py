@@ -6,6 +6,7 @@ from dataclasses import dataclass, field
 from ipaddress import IPv4Network, IPv6Network, ip_address
 
 from tulle.mesh.mesh_events import Address, HostAddresses
+from tulle.mesh.moves import Moves
 from tulle.mesh.peername import PeerName
 from tulle.mesh.releases import OLDEST_PEER_NAME
 
@@ -28,7 +29,7 @@ class MeshConfig:
     - ``known_peers``: the addresses of the previous run's links, which are restored.
     - ``address_book``: the addresses of all hosts from the previous run.
     - ``host_key``: the public key of this host, empty if it has none.
-    - ``moves``: how often this host's state was started on another machine, for the handshake.
+    - ``moves``: how often this host's state was started on another machine, as stored at the start.
     - ``cluster_options``: the options that a joining host needs too, as JSON for the handshake; may be empty.
     - ``version``: the version of tulle, for the handshake.
     """
@@ -49,7 +50,7 @@ class MeshConfig:
     full_mesh_limit: int = FULL_MESH_LIMIT
     address_book: Mapping[PeerName, HostAddresses] = field(default_factory=dict)
     max_link_timer: float = math.inf
-    moves: int = 0
+    moves: Moves = field(default_factory=Moves)
     version: str = OLDEST_PEER_NAME
 
     def trusts(self, ip: str) -> bool:

@@ -26,11 +26,13 @@ from tulle.mesh.links.handshake import (
     check_version,
     common_transports,
     features,
+    move_features,
     read_features,
 )
 from tulle.mesh.links.problems import RENAME, ProblemKind
 from tulle.mesh.links.required_settings import RequiredSetting, as_features, check_settings
 from tulle.mesh.mesh_events import Address, CloseLink, IsClone, LinkId, Log
+from tulle.mesh.moves import Moves
 from tulle.mesh.peer_addresses import without_zone
 from tulle.mesh.peername import PeerName, format_name
 from tulle.mesh.views import DialFailure
@@ -38,6 +40,10 @@ from tulle.mesh.wire_protocol import Features, Session
 
 SessionFactory = Callable[[bool, Mapping[str, str], bytes | None, bytes], Session]
 """Creates a session from (outbound, our features, password, private key of 32 bytes)."""
+
+IN_SERVICE_AFTER = 60.0
+"""Seconds for which a link must be up until the host is in service. A machine that was replaced learns that
+sooner, and a compromised host must not be able to stop the running hosts."""
 
 
 class Handshakes:
@@ -49,11 +55,13 @@ class Handshakes:
         # What the handshake announces, set later: settings that both ends must share, and gossip channels.
         self.required_settings: Callable[[], Sequence[RequiredSetting]] = tuple
         self.channel_names: list[str] = []
+        self._moves = parts.config.moves
 
     def open(self, link_id: LinkId, remote: Address, local: Address, outbound: bool, now: Instant) -> Link:
         conn_id = self._rng.getrandbits(64)
         preference = self._connector.table.preference(remote) if outbound else 0
         ours = features(self._config, self._topology.me.short_id, conn_id, remote[0])
+        ours |= move_features(self._moves)
         ours |= as_features(self.required_settings()) | {
             FROM: without_zone(local[0]),
             SEES: without_zone(remote[0]),  # the other end compares both addresses to detect NAT
@@ -99,7 +107,7 @@ class Handshakes:
     def refuse_same_name(self, old: Link, duplicate: Link, now: Instant) -> None:
         """Both processes are alive, so two hosts have the same peer ID.
 
-        The host whose state has moved more often is the clone. In a tie, the first host keeps its link.
+        The machine with the lower rank is the copy. In a tie, the first machine keeps its link.
         """
         assert duplicate.peer is not None
         assert old.hello is not None
@@ -109,16 +117,26 @@ class Handshakes:
             ProblemKind.NAMES, text, now.mono, _host_of(old), _host_of(duplicate), shared_id=duplicate.peer
         ):
             self._emit(Log("warning", text))
-        loser = old if old.hello.moves > duplicate.hello.moves else duplicate
+        # The move that the old link has announced may have been completed since.
+        old_rank = old.hello.moves.after(now.mono - old.up_since, self._moves).rank
+        loser = old if old_rank < duplicate.hello.moves.rank else duplicate
         dial_target = self._connector.target_of(loser)
-        self.refuse(loser, Unacceptable(text if old.hello.moves == duplicate.hello.moves else CLONE), now)
+        self.refuse(loser, Unacceptable(text if old_rank == duplicate.hello.moves.rank else CLONE), now)
         if dial_target is not None:
             dial_target.peer = None
 
-    def found_clone(self, witness: str) -> None:
-        """The host at this address is this host's original, or has seen both. An original never stops."""
-        if self._config.moves:
+    def found_clone(self, witness: str, now: Instant) -> None:
+        """The host at this address has this host's peer ID and a higher rank, or has seen such a host."""
+        is_in_service = any(now.mono - link.up_since >= IN_SERVICE_AFTER for link in self._links.up.values())
+        if self.update_moves(now).pending or not is_in_service:
             self._emit(IsClone(witness))
+
+    def update_moves(self, now: Instant) -> Moves:
+        """Complete this host's pending move if a link has lasted long enough. Returns the current moves."""
+        for link in self._links.up.values():
+            assert link.hello is not None
+            self._moves = self._moves.after(now.mono - link.up_since, link.hello.moves)
+        return self._moves
 
     def _other_end_if_to_self(self, link: Link) -> list[Link]:
         """The other end of a connection to ourselves, found by the connection id that we gave it."""
@@ -142,8 +160,8 @@ class Handshakes:
         if theirs.name == self._config.name and theirs.uid != self._config.uid:  # another host has our ID
             text = _same_name_text("this host", _host_of(link), theirs.name)
             self._problems.note(ProblemKind.NAMES, text, now.mono, _host_of(link), shared_id=theirs.name)
-            if theirs.moves < self._config.moves:
-                self.found_clone(link.remote[0])
+            if theirs.moves.rank > self._moves.rank:
+                self.found_clone(link.remote[0], now)
         if dial_target is not None and dial_target.link is link:
             dial_target.peer = theirs.name
         check_identity(self._config, theirs)

@@ -150,7 +150,7 @@ class Inbound:
             self._lifecycle.remove(link, Planned.IDLE, now, DialFailure.SILENT)
             return
         if reason == CLONE:
-            self._handshakes.found_clone(link.remote[0])
+            self._handshakes.found_clone(link.remote[0], now)
         self._lifecycle.remove(link, f"refused by the peer: {reason}", now, DialFailure.REJECTED)
 
     def _handle_control(self, link: Link, message: Control) -> None:

@@ -122,7 +122,7 @@ class ShortIdChanged(msgspec.Struct, frozen=True):
 
 
 class IsClone(msgspec.Struct, frozen=True):
-    """This host's state is a copy, and its original still runs, according to the host at ``witness``."""
+    """Another machine is this host, and still runs, according to the host at ``witness``."""
 
     witness: str
 

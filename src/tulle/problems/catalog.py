@@ -46,8 +46,8 @@ class Code(Enum):
     STATE_MOVED = (
         Severity.INFO,
         "The state was written on another machine: it was restored, moved or cloned.",
-        "After a restore or a move, do nothing: the note ends at the daemon's next start. A clone stops as"
-        f" soon as its original runs too. On a clone, {REJOIN}.",
+        "After a restore or a move, keep the previous machine off for an hour, because this machine stops if"
+        f" both run before then. The note ends at the daemon's next start. On a clone, {REJOIN}.",
     )
     SERVICE_DISABLED = (
         Severity.INFO,

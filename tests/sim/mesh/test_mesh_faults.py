@@ -7,6 +7,7 @@ import pytest
 from sim.mesh.cluster import Cluster, ForeignSession, ip_of
 from tulle.mesh.links.problems import ProblemKind
 from tulle.mesh.mesh_events import IsClone, KnownPeersChanged, LinkUp, ShortIdChanged
+from tulle.mesh.moves import PROBATION, Moves
 from tulle.mesh.peername import PeerName
 from tulle.mesh.views import LinkState, TargetState
 from tulle.mesh.wire_protocol.weave.session import WeaveSession
@@ -191,18 +192,65 @@ def test_a_duplicate_peer_id_is_reported_until_the_clone_has_its_own() -> None:
         cluster.stop(3)
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize("order", [(2, 3), (3, 2)], ids=["original-first", "clone-first"])
 def test_the_clone_loses_whichever_connects_first(order: tuple[int, int]) -> None:
     cluster = Cluster()
     witness = cluster.start(1)
     for number in order:
-        cluster.start(number, 1, name=PeerName(2), moves=int(number == 3))
+        cluster.start(number, 1, name=PeerName(2), moves=Moves(pending=int(number == 3)))
         cluster.run(10)
     is_told = {number: IsClone(ip_of(1)) in cluster.hosts[number].events for number in order}
     assert is_told == {2: False, 3: True}
     assert [link.remote[0] for link in witness.mesh.links() if link.state is LinkState.ESTABLISHED] == [
         ip_of(2)
     ]
+
+
+def stopped(cluster: Cluster) -> set[int]:
+    return {
+        number
+        for number, host in cluster.hosts.items()
+        if any(isinstance(event, IsClone) for event in host.events)
+    }
+
+
+@pytest.mark.parametrize(
+    ("seconds", "witness_moves", "loser"),
+    [(PROBATION - 60, 0, 3), (PROBATION + 60, 0, 2), (PROBATION + 60, 1, 3)],
+    ids=["soon", "after-an-hour", "in-a-copy-of-the-whole-cluster"],
+)
+def test_the_previous_machine_boots_after_a_move(seconds: float, witness_moves: int, loser: int) -> None:
+    cluster = Cluster()
+    witness = cluster.start(1, moves=Moves(pending=witness_moves))
+    cluster.start(3, 1, name=PeerName(2), moves=Moves(pending=1))
+    cluster.run(seconds)
+    cluster.start(2, 1)
+    cluster.run(10)
+    assert stopped(cluster) == {loser}
+    linked = [link.remote[0] for link in witness.mesh.links() if link.state is LinkState.ESTABLISHED]
+    assert linked == [ip_of(2 if loser == 3 else 3)]
+
+
+def test_a_completed_move_outlasts_a_restart() -> None:
+    cluster = Cluster()
+    cluster.start(1)
+    moved = cluster.start(3, 1, name=PeerName(2), moves=Moves(pending=1))
+    cluster.run(PROBATION + 60)
+    stored = moved.mesh.update_moves(cluster.network.clock.now)
+    cluster.stop(3)
+    cluster.start(2, 1)
+    cluster.run(120)
+    cluster.start(3, 1, name=PeerName(2), moves=stored)
+    cluster.run(120)
+    assert stopped(cluster) == {2}
+
+
+def test_a_copy_that_runs_alone_never_completes_its_move() -> None:
+    cluster = Cluster()
+    alone = cluster.start(3, name=PeerName(2), moves=Moves(pending=1))
+    cluster.run(2 * PROBATION)
+    assert alone.mesh.update_moves(cluster.network.clock.now) == Moves(pending=1)
 
 
 def test_a_host_that_is_its_own_target_dials_itself_once() -> None:

@@ -4,7 +4,8 @@ An ephemeral host gets a new identity if its state file was written on another m
 an image that was taken after ``join``. Its clones would share one lease, and allocate the same addresses.
 
 A permanent host keeps its identity, because that is how its backup is restored on another machine. If the
-mesh finds that the original runs too, the clone writes ``CLONE_FILE``, stops, and does not start again.
+mesh finds two machines with one peer ID, the loser (``mesh/moves.py``) writes ``CLONE_FILE``, stops,
+and does not start again.
 """
 
 import asyncio
@@ -14,8 +15,16 @@ from random import Random
 
 from tulle import remedies
 from tulle.config.options import LaunchOptions
+from tulle.core.node.runner import NodeRunner, now
 from tulle.core.record_kinds import CORE_KINDS
-from tulle.daemon.state.identity import machine_record, made_elsewhere, name_record, random_name, this_machine
+from tulle.daemon.state.identity import (
+    machine_record,
+    made_elsewhere,
+    moves_records,
+    name_record,
+    random_name,
+    this_machine,
+)
 from tulle.errors import NoCredentials
 from tulle.events import Save
 from tulle.host.state import safeguards
@@ -29,7 +38,18 @@ from tulle.mesh.peername import PeerName, format_name
 log = logging.getLogger(__name__)
 
 CLONE_FILE = "clone"
-"""In the state directory. It has the peer ID that belongs to the original."""
+"""In the state directory. It has the peer ID that belongs to the other machine."""
+MOVE_CHECK_INTERVAL = 60.0
+
+
+async def complete_move(runner: NodeRunner) -> None:
+    """Wait until this machine has replaced the machine that its state is from, and store that."""
+    while (moves := runner.node.mesh.update_moves(now())).pending:  # noqa: ASYNC110
+        await asyncio.sleep(MOVE_CHECK_INTERVAL)
+    log.info("the move to this machine is complete; the previous machine stops if it runs again")
+    for record in moves_records(moves):
+        runner.node.keep(Save(*record))
+    runner.pump_soon()
 
 
 def record_clone(options: LaunchOptions, name: PeerName) -> None:
@@ -45,9 +65,9 @@ async def refuse_clone(options: LaunchOptions, name: PeerName) -> None:
     await remove_device(options.bridge)
     await asyncio.to_thread(remove_wireguard, options.bridge)
     raise NoCredentials(
-        f"this machine is a copy of the host {format_name(name)}, which still runs; to make it a new host,"
-        f" {RESET_NODE if options.kubernetes else remedies.REJOIN}. If it replaces that host, turn that host"
-        f" off, remove the file {file} here, and start tulle again"
+        f"this machine is a copy of the host {format_name(name)}, which runs on another machine; to make it a"
+        f" new host, {RESET_NODE if options.kubernetes else remedies.REJOIN}. If it should replace the other"
+        f" machine, turn that off, remove the file {file} here, and start tulle again"
     )
 
 

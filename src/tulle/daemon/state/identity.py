@@ -10,11 +10,12 @@ import msgspec
 from tulle.host.state.store import Record
 from tulle.membership.channel import MembersChannel
 from tulle.membership.host_key import HostKey
+from tulle.mesh.moves import Moves
 from tulle.mesh.peername import PeerName, format_name, parse_name
 from tulle.node.records import saved_values
 
 _KIND, _PEER_ID, _MACHINE, _BRIDGE = "daemon", "name", "machine", "bridge"  # a record kind and its keys
-_MOVES = "moves"
+_PENDING_MOVES, _COMPLETED_MOVES = "moves", "completed-moves"
 _MACHINE_FILES = (Path("/etc/machine-id"), Path("/sys/class/dmi/id/product_uuid"))
 _LOCALLY_ADMINISTERED, _MULTICAST = 0x02 << 40, 0x01 << 40
 
@@ -28,7 +29,7 @@ class Identity(msgspec.Struct, frozen=True):
     name: PeerName
     host_key: HostKey
     members: MembersChannel | None
-    moves: int = 0
+    moves: Moves = Moves()
 
 
 def saved_name(records: Iterable[tuple[str, str, bytes]]) -> PeerName | None:
@@ -82,13 +83,18 @@ def made_elsewhere(records: Iterable[tuple[str, str, bytes]], machine: bytes) ->
     return any(machines) and bool(machine) and machine not in machines
 
 
-def count_moves(records: Sequence[Record], machine: bytes) -> int:
+def count_moves(records: Sequence[Record], machine: bytes) -> Moves:
     """How often these records were started on another machine, including this start."""
-    return int(next(saved_values(records, _KIND, _MOVES), b"0")) + made_elsewhere(records, machine)
+    pending, completed = (
+        int(next(saved_values(records, _KIND, key), b"0")) for key in (_PENDING_MOVES, _COMPLETED_MOVES)
+    )
+    return Moves(pending + made_elsewhere(records, machine), completed)
 
 
-def moves_record(moves: int) -> Record:
-    return Record(_KIND, _MOVES, str(moves).encode())
+def moves_records(moves: Moves) -> list[Record]:
+    """No records for a host that has never moved."""
+    counts = {_PENDING_MOVES: moves.pending, _COMPLETED_MOVES: moves.completed}
+    return [Record(_KIND, key, str(count).encode()) for key, count in counts.items() if any(moves)]
 
 
 def new_uid(rng: random.Random) -> int:

@@ -55,6 +55,7 @@ KINDS = (
     ),
     RecordKind("daemon", is_text, key="bridge"),
     RecordKind("daemon", lambda record: 0 <= int(record.value) < 1 << 32, key="moves"),
+    RecordKind("daemon", lambda record: 0 <= int(record.value) < 1 << 32, key="completed-moves"),
     RecordKind("daemon", lambda record: saved_salt([record]), key="salt"),
     RecordKind(  # its presence shows that this is not the first start
         "daemon",

@@ -1,4 +1,4 @@
-"""Only an ephemeral host gives up the identity that another machine has stored."""
+"""What a host does with a state that another machine has stored."""
 
 from contextlib import closing
 from pathlib import Path
@@ -8,10 +8,11 @@ from types import SimpleNamespace
 import pytest
 
 from tulle.daemon.state import clones
-from tulle.daemon.state.identity import machine_record, name_record, saved_name
+from tulle.daemon.state.identity import count_moves, machine_record, moves_records, name_record, saved_name
 from tulle.host.state.host_key_file import own_key
 from tulle.host.state.store import STATE_FILE, Record, Store
 from tulle.ipam.stored_addresses import RING, RING_KEY
+from tulle.mesh.moves import Moves
 from tulle.mesh.peername import PeerName
 
 pytestmark = pytest.mark.gate
@@ -37,3 +38,9 @@ def test_only_an_ephemeral_host_on_another_machine_is_renewed(
         ring in records,
     }
     assert kept == {not is_ephemeral or machine == b"original"}
+
+
+def test_a_copy_of_a_moved_host_has_a_pending_move_again() -> None:
+    records = [machine_record(b"second"), *moves_records(Moves(completed=1))]
+    assert count_moves(records, b"second") == Moves(completed=1)
+    assert count_moves(records, b"third") == Moves(pending=1, completed=1)
