@@ -71,7 +71,6 @@ class LaunchOptions(ProxyOptions):
     no_fastdp: bool = False
     no_bypass: bool = False
     no_host_access: bool = False
-    enforce_allowlists: bool = False  # unused, but stored settings have it, and must stay valid
     no_pm_qos: bool = False
     mtu: int = DEFAULT_MTU
     container_ipv6: str = ON_REQUEST

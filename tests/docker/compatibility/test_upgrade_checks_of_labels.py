@@ -1,8 +1,11 @@
 """The upgrade checks list exactly the Docker containers that lose clients in the upgrade."""
 
+import json
+
 from released_engines import ReleasedEngineHost
 
 from e2e.releases import ReleasedHost, unpack_release
+from e2e.user_space_hosts import WITHOUT_BPF
 from lab import Lab, wait_until
 from lab.engines import Engine
 from testlib.upgrade_checks import begin_with_0_15, losses, to_previous_release, upgrade
@@ -80,3 +83,40 @@ def test_ambiguous_labels_and_a_shared_bridge(lab: Lab) -> None:
     upgrade(host)
     wait_until(lambda: reaching_db() == {"shop"}, 60)
     assert accepted(host)["ambiguous"] == ["web:5432", "backup:5432"]
+
+
+def test_a_site_with_an_option_of_traefik_3_8(lab: Lab) -> None:
+    engine, host = released_engine(lab)
+    host.launch("--status-addr", "127.0.0.1:6780")
+    engine.wait_network()
+    options = {"photos": "respondingtimeouts.readtimeout=600s", "misspelt": "priorty=1", "shop": "priority=1"}
+    for name, option in options.items():
+        labels = (f"--label=traefik.http.routers.{name}.{each}" for each in (f"rule=Host(`{name}`)", option))
+        run(engine, name, "--label=traefik.enable=true", "--expose=80", *labels)
+
+    def sites() -> set[str]:
+        polled = host.run("curl", "-sf", "http://127.0.0.1:6780/proxy/traefik").stdout
+        return set(json.loads(polled).get("http", {}).get("routers", ()))
+
+    wait_until(lambda: sites() == {"shop"})
+    (loss,) = losses(host)
+    assert loss.startswith("Traefik would serve photos,")
+    upgrade(host)
+    wait_until(lambda: sites() == {"shop", "photos"})
+
+
+def test_old_containers_on_a_host_without_ebpf(lab: Lab) -> None:
+    engine, host = released_engine(lab)
+    host.daemon_wrapper = WITHOUT_BPF
+    begin_with_0_15(host)
+    host.launch()
+    engine.wait_network()
+    run(engine, "db", "--label=tulle.allow=web")
+    run(engine, "plain")
+    wait_until(lambda: {"db", "plain"} <= accepted(host).keys())
+    to_previous_release(host)
+    (loss,) = (loss for loss in losses(host) if "would not start again" in loss)
+    assert loss.startswith("db would not start again, because this host needs eBPF for its allow rules")
+    upgrade(host)
+    engine.docker("restart", "--time=0", "plain")
+    assert "cannot enforce rules" in engine.docker("restart", "--time=0", "db", check=False).stderr

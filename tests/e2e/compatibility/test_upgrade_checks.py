@@ -65,8 +65,15 @@ def test_an_egress_allowlist_is_listed_unless_it_applies_already(lab: Lab) -> No
         assert "only the external destinations that are allowed in inet filter forward" in loss
         host.stop()
         host.launch("--password", PASSWORD, "--enforce-allowlists")
+        (loss,) = losses(host)
+        assert "would not start, because TULLE_OPTIONS has --enforce-allowlists" in loss
+        host.stop()
+        host.settings["TULLE_ENFORCE_ALLOWLISTS"] = "1"  # as `tulle set` stores it
+        host.launch("--password", PASSWORD)
         assert losses(host) == []
         wait_until(lambda: attempt(web, CLIENT, 80, wait=2) != ANSWERED)
+        upgrade(host)
+        assert "`tulle set --unset enforce-allowlists`" in host.view("status")
 
 
 def test_a_published_port_is_listed_if_an_input_rule_names_it(lab: Lab) -> None:
@@ -115,3 +122,15 @@ def test_a_gateway_is_listed_while_its_check_fails(lab: Lab) -> None:
     host.tulle("gateway", "add", "198.51.100.0/24", host.short, "--check", "198.51.100.9")
     (loss,) = wait_until(lambda: losses(host), 60, interval=1)
     assert "would no longer reach 198.51.100.0/24" in loss
+
+
+def test_a_gateway_without_a_check_is_listed_once_it_has_lost_its_route(lab: Lab) -> None:
+    host, _ = released_host(lab), outside_client(lab)
+    host.ip(f"route add 198.51.100.0/24 via {CLIENT}", f"route replace default via {CLIENT}")
+    host.launch()
+    host.tulle("gateway", "add", "198.51.100.0/24", host.short)
+    host.tulle("drain", host.short)
+    assert losses(host) == [], "a drained host is still used"
+    host.ip("route delete 198.51.100.0/24")
+    (loss,) = wait_until(lambda: losses(host), 60, interval=1)
+    assert f"no longer reach 198.51.100.0/24 through {host.short}: it has lost its route" in loss

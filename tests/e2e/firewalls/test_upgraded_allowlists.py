@@ -36,6 +36,3 @@ def test_the_allowlists_apply_after_an_upgrade(lab: Lab) -> None:
         host.upgraded = True
         host.relaunch()
         wait_until(lambda: open_paths() == (False, False))
-        host.stop()
-        host.launch("--password", PASSWORD, "--enforce-allowlists")  # as 0.16 has stored it
-        assert open_paths() == (False, False)

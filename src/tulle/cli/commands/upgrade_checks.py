@@ -8,7 +8,7 @@ from pathlib import Path
 import msgspec
 
 from tulle.cli.service import service
-from tulle.cli.service.service_options import Value, current_options
+from tulle.cli.service.service_options import current_options
 from tulle.cli.service.stored_state import stored_records
 from tulle.cli.session import Session, note, say, say_json
 from tulle.control_characters import escape_line
@@ -32,7 +32,11 @@ def check_this_host(session: Session, as_json: bool) -> int:
     if os.geteuid():
         raise UserError("only root can read the firewall and the daemon's state; run this command with sudo")
     service.adopt_settings(session)
-    result = check_host(RunningHost(session.client.get_json, stored_records(session), _options(session)))
+    variables = _variables(session)
+    host = RunningHost(
+        session.client.get_json, stored_records(session), variables, current_options(variables)
+    )
+    result = check_host(host)
     if as_json:
         say_json(msgspec.to_builtins(result))
     else:
@@ -40,14 +44,14 @@ def check_this_host(session: Session, as_json: bool) -> int:
     return int(bool(result.findings))
 
 
-def _options(session: Session) -> dict[str, Value]:
-    """The options in the daemon's environment, which are all options of a service. Flags that a user has
-    typed cannot be read, so the checks may list too much for such a daemon."""
+def _variables(session: Session) -> dict[str, str]:
+    """The daemon's environment, which has all options of a service. Flags that a user has typed cannot be
+    read, so the checks may list too much for such a daemon."""
     try:
         entries = os.fsdecode(Path(f"/proc/{session.client.pid()}/environ").read_bytes()).split("\0")
     except FileNotFoundError:  # it runs in another container
         entries = []
-    return current_options(dict(entry.partition("=")[::2] for entry in entries))
+    return dict(entry.partition("=")[::2] for entry in entries)
 
 
 def check_hosts(shells: Sequence[Shell], package: Package, concurrency: int) -> Findings:

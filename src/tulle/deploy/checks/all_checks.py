@@ -1,7 +1,7 @@
 """Runs the upgrade checks on one host."""
 
 from tulle import __version__
-from tulle.deploy.checks import cluster, containers, firewall, other_networks
+from tulle.deploy.checks import cluster, containers, firewall, other_networks, traefik
 from tulle.deploy.checks.results import CheckResult, Finding
 from tulle.deploy.checks.running_host import RunningHost
 from tulle.errors import UserError
@@ -9,12 +9,15 @@ from tulle.mesh.releases import OLDEST_PEER_NAME, is_too_old, release_of
 
 CHECKS = (
     cluster.not_set_up,
+    firewall.removed_switch,
     firewall.allowlists,
     firewall.published_ports,
     containers.exempt_containers,
+    containers.exempt_without_ebpf,
     containers.narrower_rules,
     containers.stopped_containers,
     other_networks.other_networks,
+    traefik.admitted_labels,
     cluster.failing_gateways,
     cluster.copies_on_ephemeral_host,
 )

@@ -4,6 +4,7 @@ from collections.abc import Iterator
 
 from tulle.deploy.checks.results import Finding
 from tulle.deploy.checks.running_host import RunningHost
+from tulle.resources.egress import RouteFailure
 from tulle.resources.labels import REPLICATED
 
 
@@ -18,13 +19,13 @@ def not_set_up(host: RunningHost) -> Iterator[Finding]:
 
 
 def failing_gateways(host: RunningHost) -> Iterator[Finding]:
-    """0.16 uses a gateway even if the health check fails on all its hosts."""
+    """0.16 uses a gateway even if the health check fails on all its hosts, or they have lost their route."""
     for gateway in host.get("gateways")["gateways"]:
-        check, problems = gateway["check"], gateway["problems"]
-        if check and gateway["through"] and all(problems.get(name) for name in gateway["hosts"]):
+        active = gateway["through"]  # the healthiest host
+        problem = gateway["problems"].get(active, "")
+        if problem in RouteFailure or problem == f"{gateway['check']} does not answer ping":
             yield Finding(
-                f"containers would no longer reach {gateway['subnet']}, because the check of {check} fails on"
-                " all hosts of its gateway",
+                f"containers would no longer reach {gateway['subnet']} through {active}: {problem}",
                 "repair the gateway, or repeat `tulle gateway add` with a `--check` address that responds",
             )
 

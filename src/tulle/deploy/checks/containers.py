@@ -7,7 +7,15 @@ import msgspec
 from tulle.core.containers.inventory import ContainerInfo, Runtime
 from tulle.deploy.checks.results import Finding
 from tulle.deploy.checks.running_host import RunningHost
-from tulle.features.policy.effective_rules import OPEN, Access, Decision, decide, for_sidecar, has_own_rules
+from tulle.features.policy.effective_rules import (
+    OPEN,
+    Access,
+    Decision,
+    decide,
+    for_sidecar,
+    has_own_rules,
+    may_restrict,
+)
 from tulle.features.policy.store import PolicyStore
 from tulle.resources.port_forms import LABEL as PUBLISH
 
@@ -83,7 +91,27 @@ def exempt_containers(host: RunningHost) -> Iterator[Finding]:
         for words, (effect, remedy) in _EXEMPTIONS.items():
             if words in setting.reason:
                 yield Finding(f"{setting.subject} {setting.reason}; {effect}", remedy)
-    exempt = msgspec.json.decode(host.stored("daemon", "containers-before-0.16") or b"[]", type=set[str])
-    if any(PUBLISH in host.containers[ident].labels.own for ident in exempt & host.containers.keys()):
+    if any(PUBLISH in container.labels.own for container in _from_before_0_16(host)):
         for problem in host.problems("port-conflict"):
             yield Finding(f"{problem.facts}; a container that waits would not start again", problem.remedy)
+
+
+def exempt_without_ebpf(host: RunningHost) -> Iterator[Finding]:
+    """Without eBPF, 0.16 still starts those containers, although they bypass rules and gateways."""
+    if host.report.router.data_path == "kernel":
+        return
+    stored, gateways = PolicyStore(host.records, keep=lambda _: None), host.get("gateways")["gateways"]
+    has_gateway = any(row["subnet"] == "internet" and not row["network"] for row in gateways)
+    for container in _from_before_0_16(host):
+        has_rules = may_restrict(container.labels) or stored.get(container.id).text is not None
+        if has_rules or (has_gateway and container.id in host.attached):
+            setting = "its allow rules" if has_rules else "the internet gateway"
+            yield Finding(
+                f"{container.shown} would not start again, because this host needs eBPF for {setting}",
+                f"run it on a host with eBPF, or remove {setting}",
+            )
+
+
+def _from_before_0_16(host: RunningHost) -> list[ContainerInfo]:
+    exempt = msgspec.json.decode(host.stored("daemon", "containers-before-0.16") or b"[]", type=set[str])
+    return [container for container in host.containers.values() if container.id in exempt]

@@ -13,7 +13,21 @@ from tulle.networks.port_ranges import PortRange
 from tulle.resources.port_forms import parse_ports
 from tulle.text import some_of
 
-_TRY_FIRST = "to try the list first, run `tulle set --enforce-allowlists`"
+_SWITCH, _VARIABLE = "--enforce-allowlists", "TULLE_ENFORCE_ALLOWLISTS"
+_TRY_FIRST = f"to try the list first, run `tulle set {_SWITCH}`"
+
+
+def removed_switch(host: RunningHost) -> Iterator[Finding]:
+    """The new daemon only reports an unknown variable, but refuses an unknown flag."""
+    if _has_switch(host):
+        yield Finding(
+            f"the daemon would not start, because TULLE_OPTIONS has {_SWITCH}, which no longer exists",
+            f"replace it with the line {_VARIABLE}=1 in /etc/default/tulle, and restart the service",
+        )
+
+
+def _has_switch(host: RunningHost) -> bool:
+    return _SWITCH.removeprefix("-") in host.variables.get("TULLE_OPTIONS", "")  # one hyphen is valid too
 
 
 def allowlists(host: RunningHost) -> Iterator[Finding]:
@@ -21,7 +35,7 @@ def allowlists(host: RunningHost) -> Iterator[Finding]:
 
     The running daemon's ``egress-unrestricted`` is not used, because it also takes inbound rules for a list.
     """
-    is_enforced = boolean(str(host.options.get("enforce_allowlists", "0")))
+    is_enforced = _has_switch(host) or boolean(host.variables.get(_VARIABLE) or "0")
     if is_enforced or host.stored("daemon", "generation") is not None:
         return
     config = FirewallConfig(host.bridge, host.report.router.port, has_pods=host.report.kubernetes)

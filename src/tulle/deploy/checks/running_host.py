@@ -19,14 +19,18 @@ from tulle.report.schema import ContainerReport, ProblemReport, Report
 class RunningHost:
     """A host whose daemon runs the previous release. Reading raises UserError and OSError.
 
-    ``get`` returns the JSON of a route of that daemon. ``records`` is its state file. ``options`` has the
-    options with which it was started, by field, as text.
+    ``get`` returns the JSON of a route of that daemon. ``records`` is its state file. ``variables`` is its
+    environment. ``options`` has the options in there that this release knows, by field, as text.
     """
 
     def __init__(
-        self, get: Callable[[str], Any], records: Sequence[Record], options: Mapping[str, object]
+        self,
+        get: Callable[[str], Any],
+        records: Sequence[Record],
+        variables: Mapping[str, str],
+        options: Mapping[str, object],
     ) -> None:
-        self.get, self.records, self.options = get, records, options
+        self.get, self.records, self.variables = get, records, variables
         self.bridge = str(options.get("bridge", "tulle"))
 
     @cached_property
