@@ -1,11 +1,8 @@
 """The names of an unreachable host are the last resort."""
 
-import pytest
-
 from lab import Lab, wait_until
 
 
-@pytest.mark.long
 def test_its_names_resolve_until_it_is_removed(lab: Lab) -> None:
     one, two = lab.cluster(2)
     client = one.container("client")
