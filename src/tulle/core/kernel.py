@@ -194,7 +194,7 @@ class Kernel:
         firewall.follow_ipv6_use(lambda: any(endpoint.ipv6 for endpoint in veths.endpoints))
         kernel = cls(plan, bridge, path, firewall, veths, exposure, sleeve, wireguard, wireguard_use)
         kernel.reannouncer.device = path.names.vxlan
-        kernel.reannouncer.sources += [veths.announcements, exposure.announcements]
+        kernel.reannouncer.sources += [veths.announcements.current, exposure.announcements]
         if wireguard is not None:
             kernel.relay_rules = await asyncio.to_thread(
                 relay.RelayRules, kernel.tables, plan.port, sleeve.socket.set_gro

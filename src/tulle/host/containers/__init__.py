@@ -6,12 +6,13 @@ both DNS server and default gateway. The veth's alias describes the endpoint, so
 endpoints in the kernel. Work inside a container's network namespace runs in a new thread.
 
 - The host: ``bridge``, ``expose``, ``arp_settings``, ``reannounce``.
-- Endpoints: ``bridge_endpoints`` is the entry point, with ``endpoint_events`` and ``veth``.
+- Endpoints: ``bridge_endpoints`` is the entry point, with ``endpoint_registry``, ``endpoint_events``,
+  ``endpoint_announcements`` and ``veth``.
 - After a restart: ``alias``, ``existing_veths``, ``applied_settings``, ``weave_veths``.
 - Namespaces: ``namespace``, ``netns_lookup``, ``sandbox_files``.
 - Inside a container: ``interface_setup``, ``interface_requests``, ``reply_routing``, ``ipv6_addresses``,
   ``mac_change``, ``multicast_route``, ``link_local_addresses``, ``etc_hosts``.
-- Docker's interfaces: ``interface_names``, ``borrowed_names``, ``docker_routes``.
+- Docker's interfaces: ``moved_interfaces``, ``interface_names``, ``borrowed_names``, ``docker_routes``.
 - Docker's ``ports``: ``port_redirect``, ``port_redirect_observe``, ``port_redirect_plan``,
   ``port_redirect_rules``, ``port_replies``, ``hidden_address``, ``gwbridge_guard``.
 """

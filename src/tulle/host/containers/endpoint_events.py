@@ -18,6 +18,10 @@ class Subscriber(IntEnum):
     they subscribed.
     """
 
+    # The parts of ``Veths`` itself. They only queue their work.
+    MOVED_INTERFACES = auto()
+    ANNOUNCEMENTS = auto()
+    DEFAULT_ROUTES = auto()
     # An endpoint is restricted before other hosts and containers learn of it.
     NETWORKS = auto()
     ANTI_SPOOFING = auto()

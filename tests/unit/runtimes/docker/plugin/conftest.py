@@ -20,7 +20,7 @@ from tulle.host.containers.veth import Wiring
 from tulle.host.firewall.default_gateway import Routed
 from tulle.host.netlink.requests import NEWROUTE
 from tulle.host.state.store import Record
-from tulle.networks.endpoints import Container, Endpoint
+from tulle.networks.endpoints import Container, Endpoint, Endpoints
 from tulle.networks.network import Network
 from tulle.runtimes.docker.plugin.addresses.ipam_driver import Ipam
 from tulle.runtimes.docker.plugin.driver_server import calls
@@ -110,6 +110,25 @@ class Records:
                 self.kept[change.key] = Record(change.kind, change.key, change.value)
 
 
+class MovedInterfaces:
+    """Records the containers that were ``prepared`` for their start."""
+
+    def __init__(self, endpoints: Endpoints) -> None:
+        self._endpoints = endpoints
+        self.prepared: list[Container] = []
+
+    async def resume(self, endpoint: Endpoint) -> None:
+        """The fake's interfaces are always complete."""
+
+    async def assign(self, veth: str, container: Container) -> None:
+        if (endpoint := self._endpoints.at(veth)) is not None:
+            self._endpoints.put(replace(endpoint, container=container))
+
+    async def prepare_start(self, veth: str) -> None:
+        if (endpoint := self._endpoints.at(veth)) is not None:
+            self.prepared.append(endpoint.container)
+
+
 class Veths(FakeVeths):
     """The kernel's side: which endpoints have a pair, and which are in a container (``taken``)."""
 
@@ -120,7 +139,7 @@ class Veths(FakeVeths):
         self.removed: list[str] = []
         self.routes_added: list[str] = []
         self.taken: set[str] = set()
-        self.prepared: list[Container] = []
+        self.moved_interfaces = MovedInterfaces(self.endpoints)
 
     async def connect(
         self,
@@ -131,17 +150,6 @@ class Veths(FakeVeths):
     ) -> Endpoint:
         self.mtus[wiring.veth] = wiring.mtu
         return await super().connect(container, addresses, wiring, known)
-
-    async def resume(self, endpoint: Endpoint) -> None:
-        """The fake's interfaces are always complete."""
-
-    async def moved(self, veth: str, container: Container) -> None:
-        if (endpoint := self.endpoints.at(veth)) is not None:
-            self.endpoints.put(replace(endpoint, container=container))
-
-    async def prepare_start(self, veth: str) -> None:
-        if (endpoint := self.endpoints.at(veth)) is not None:
-            self.prepared.append(endpoint.container)
 
     async def remove(self, endpoint: Endpoint) -> None:
         self.removed.append(endpoint.veth)

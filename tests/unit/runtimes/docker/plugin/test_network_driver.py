@@ -31,7 +31,7 @@ async def test_a_container_joins_and_leaves(docker: Docker) -> None:
     assert joined["Gateway"] == ""
     assert destinations(joined) == ["224.0.0.0/4", "169.254.53.53/32"]
     assert docker.at(ONE).container.reference == BOX
-    assert docker.veths.prepared == [docker.at(ONE).container]
+    assert docker.veths.moved_interfaces.prepared == [docker.at(ONE).container]
     for call in ("Leave", "DeleteEndpoint", "DeleteEndpoint"):
         await docker.call(f"NetworkDriver.{call}", NetworkID="n1", EndpointID=ONE)
     assert docker.veths.removed == [veth_of(ONE)]

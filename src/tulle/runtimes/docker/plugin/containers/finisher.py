@@ -62,7 +62,7 @@ class Finisher:
         self.hosts_files.correct(endpoint)
         await self.naming.finish(endpoint, wait=True)
         if (route := self.shared_routes.pop(endpoint.veth, None)) is not None:
-            await self._veths.complete(endpoint.veth)
+            await self._veths.moved_interfaces.complete(endpoint.veth)
             await self._veths.send_inside(endpoint, partial(on_link_route, network=route, yielding=True))
 
     async def before_first_process(self, endpoint: Endpoint) -> None:
@@ -160,5 +160,5 @@ class Finisher:
                 if error.errno != errno.ENODEV:  # Docker has taken the interface back
                     raise
         if changed:  # the kernel has dropped any neighbour entry that was added meanwhile
-            await self._veths.complete(veth_name)
+            await self._veths.moved_interfaces.complete(veth_name)
         return None

@@ -1,0 +1,141 @@
+"""The list of the endpoints on tulle's bridge, with the locks of their containers.
+
+Each change of the list is passed on as ``endpoint_events``. ``put`` and ``forget`` change only the list;
+``describe`` also stores an endpoint in its veth's alias, from which the next daemon takes it over. An
+endpoint whose veth has disappeared stays listed, with ``index`` 0.
+"""
+
+import asyncio
+import socket
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
+from contextlib import asynccontextmanager
+from dataclasses import replace
+
+from tulle.host.concurrency.keyed_lock import KeyedLock
+from tulle.host.concurrency.rechecks import Rechecks
+from tulle.host.concurrency.tasks import Tasks
+from tulle.host.containers import ipv6_addresses, veth
+from tulle.host.containers.endpoint_events import EndpointEvents
+from tulle.host.containers.veth import VethConfig
+from tulle.networks.endpoints import Change, Endpoint, Endpoints
+
+_SYSCTL_DELAY = 2.0
+"""Seconds after which the runtime of a container has applied the sysctls that its user wants."""
+
+
+class EndpointRegistry:
+    """Records what the endpoints are, and changes no interface. The subclass ``Veths`` does that."""
+
+    def __init__(self, config: VethConfig) -> None:
+        self.endpoints = Endpoints()
+        self.events = EndpointEvents()
+        self.config = replace(config, events=self.events)
+        self.locks = KeyedLock()
+        """The lock of each container, by ``Endpoint.lock``. Hold it to change the container's endpoints."""
+        self.tasks = Tasks()
+        self.rechecks = Rechecks("the interface of the container at")  # retries failed work, by veth
+
+    @property
+    def bridge(self) -> str:
+        return self.config.bridge
+
+    @property
+    def gateway_mac(self) -> str | None:
+        """The MAC address of the bridge, if the host can be the gateway of containers."""
+        return self.config.resolver_mac
+
+    @property
+    def has_gateway(self) -> bool:
+        """Whether the host can be the gateway of containers."""
+        return self.config.resolver is not None
+
+    # -- locks and background work -------------------------------------------------------------------------
+
+    @asynccontextmanager
+    async def locked(self, veth_name: str) -> AsyncIterator[Endpoint | None]:
+        """Hold the lock of the container at a veth. Yields its endpoint as it is then; None if it is gone."""
+        known = self.endpoints.at(veth_name)
+        async with self.locks.of(known.lock if known is not None else veth_name):
+            yield self.endpoints.at(veth_name)
+
+    async def each(self, veth_names: Iterable[str], work: Callable[[Endpoint], Awaitable[None]]) -> None:
+        """Do this work for the endpoints at these veths, with the lock of each.
+
+        The holder of a lock may wait indefinitely for an address, so locked endpoints are handled later.
+        """
+
+        async def do(veth_name: str) -> None:
+            async with self.locked(veth_name) as endpoint:
+                if endpoint is not None and not endpoint.lacks_interface:
+                    await work(endpoint)
+
+        for veth_name in veth_names:
+            known = self.endpoints.at(veth_name)
+            if known is not None and self.locks.taken(known.lock):
+                self.tasks.spawn(do(veth_name))
+            else:
+                await do(veth_name)
+
+    async def finish(self) -> None:
+        """Wait for the background work, such as the deletion of retired veths."""
+        await self.tasks.finish()
+
+    # -- changes of the list -------------------------------------------------------------------------------
+
+    def put(self, endpoint: Endpoint) -> None:
+        """Add an endpoint to the list, or replace what is known of it. Its interface stays as it is."""
+        self._publish(self.endpoints.put(endpoint))
+
+    async def describe(self, endpoint: Endpoint) -> None:
+        """Replace what is known of an endpoint, also at its veth. Raises OSError and UserError."""
+        self.put(endpoint)
+        await veth.describe(endpoint, self.bridge)
+
+    def forget(self, veth_name: str) -> None:
+        """Remove an endpoint from the list, because its interface no longer exists."""
+        self._publish(self.endpoints.remove(veth_name))
+
+    def _publish(self, change: Change) -> None:
+        if change.before != change.after:
+            for handler in self.events.changed:
+                handler(change)
+
+    # -- what other processes have changed -----------------------------------------------------------------
+
+    def report_interference(self, endpoint: Endpoint) -> None:
+        """Tell the subscribers that another process has changed this veth, so that they repair it."""
+        for handler in self.events.disturbed:
+            handler(endpoint)
+
+    def check(self) -> None:
+        """Find the veths that have disappeared. If the links cannot be listed, none counts as gone."""
+        try:
+            names = dict(socket.if_nameindex())
+        except OSError:
+            return
+        for endpoint in self.endpoints:
+            if endpoint.index and names.get(endpoint.index) != endpoint.veth:
+                self.put(replace(endpoint, index=0))
+
+    def _mark_gone(self, index: int) -> None:
+        endpoint = self.endpoints.with_index(index)
+        if endpoint is not None:
+            self.put(replace(endpoint, index=0))
+
+    async def check_ipv6(self, veth_name: str = "") -> None:
+        """Update ``Endpoint.ipv6``, which other processes can turn off: everywhere, or at this veth."""
+        chosen = [self.endpoints.at(veth_name)] if veth_name else self.endpoints
+        checked = [endpoint for endpoint in chosen if endpoint is not None]
+        for before, after in zip(checked, await self._with_ipv6(checked), strict=True):
+            if before is not after and self.endpoints.at(after.veth) is before:  # not replaced meanwhile
+                self.put(after)
+
+    def check_ipv6_later(self, veth_name: str) -> None:
+        """A runtime may apply the sysctls of a container after it is connected."""
+        loop = asyncio.get_running_loop()
+        loop.call_later(_SYSCTL_DELAY, lambda: self.tasks.spawn(self.check_ipv6(veth_name)))
+
+    async def _with_ipv6(self, endpoints: Sequence[Endpoint]) -> Sequence[Endpoint]:
+        if not self.config.ipv6 or not endpoints:
+            return endpoints
+        return await asyncio.to_thread(ipv6_addresses.current, endpoints)
