@@ -191,7 +191,7 @@ class Kernel:
             sleeve = Sleeve(plan.port, plan.host, pm_qos=PmQos() if plan.pm_qos else None)
             undo.pop_all()
         veths = Veths(plan.veth, path.names.vxlan)
-        firewall.follow_ipv6_use(lambda: any(endpoint.ipv6 for endpoint in veths.endpoints))
+        firewall.diagnosis.follow_ipv6_use(lambda: any(endpoint.ipv6 for endpoint in veths.endpoints))
         kernel = cls(plan, bridge, path, firewall, veths, exposure, sleeve, wireguard, wireguard_use)
         kernel.reannouncer.device = path.names.vxlan
         kernel.reannouncer.sources += [veths.announcements.current, exposure.announcements]
@@ -216,7 +216,8 @@ class Kernel:
 
     def problems(self) -> list[Problem]:
         """What is wrong with tulle's kernel objects, the kernel's tables, or another firewall."""
-        parts = self.reconciler, self.full_tables, self.firewall, self._mark_conflicts, self.relay_rules
+        diagnosis = self.firewall.diagnosis
+        parts = self.reconciler, self.full_tables, diagnosis, self._mark_conflicts, self.relay_rules
         found = [problem for part in parts if part is not None for problem in part.problems()]
         if self._plan.bypass and self.path.in_kernel:
             found += self.firewall.foreign.obstacles.for_bypass(self.firewall.config.bridge)
@@ -225,7 +226,7 @@ class Kernel:
     @property
     def blocked_by(self) -> Sequence[str]:
         """The firewall chains of other processes that drop all packets between containers."""
-        return self.firewall.blocked_by
+        return self.firewall.diagnosis.blocked_by
 
     def forget_path_mtus(self) -> None:
         """Remove the path MTUs from the kernel's routing cache, so that it measures them again. IPv6 path

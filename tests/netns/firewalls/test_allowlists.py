@@ -46,7 +46,7 @@ def problems(host: Namespace, run: Run, boxes: Boxes) -> Problems:
 
     async def scenario(script: str, hosts: list[str], is_exposed: bool) -> list[Problem]:
         firewall = Firewall(CONFIG)
-        firewall.follow_needed_hosts(lambda: hosts)
+        firewall.diagnosis.follow_needed_hosts(lambda: hosts)
         await firewall.start([Exposed(IPv4Interface("10.32.0.9/16"))] if is_exposed else [])
         await firewall.set_routed(ROUTED)
         await publish(firewall)
@@ -56,7 +56,7 @@ def problems(host: Namespace, run: Run, boxes: Boxes) -> Problems:
         remaining = await firewall.differences(complete=True)
         await firewall.stop()
         assert remaining == []
-        return [*reconciler.problems(), *firewall.problems()]
+        return [*reconciler.problems(), *firewall.diagnosis.problems()]
 
     def after(script: str, *hosts: str, is_exposed: bool = False) -> list[Problem]:
         return run(scenario(script, list(hosts), is_exposed))

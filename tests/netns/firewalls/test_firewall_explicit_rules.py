@@ -32,12 +32,12 @@ COMMIT
 
 async def problems() -> list[Problem]:
     firewall = Firewall(CONFIG)
-    firewall.follow_needed_hosts(lambda: [PEER, PEER_6])
+    firewall.diagnosis.follow_needed_hosts(lambda: [PEER, PEER_6])
     await firewall.start()
     differences = await firewall.differences(complete=True)
     await firewall.stop()
     assert differences == [], "its rules read back as they were written"
-    return firewall.problems()
+    return firewall.diagnosis.problems()
 
 
 def assert_blocked(found: list[Problem], traffic: str) -> None:

@@ -45,8 +45,8 @@ def problems(host: Namespace, run: Run, boxes: Boxes) -> Problems:
             for client, address, port in connections:
                 for _ in range(MIN_LOST):
                     attempt(boxes[client], address, port, wait=0.05)
-                await firewall.count()
-            found.extend([*firewall.losses(*Traffic), *firewall.problems()])
+                await firewall.diagnosis.count()
+            found.extend([*firewall.diagnosis.losses(*Traffic), *firewall.diagnosis.problems()])
 
         found: list[Problem] = []
         host.run("sh", "-ec", script)
@@ -114,7 +114,7 @@ def test_successful_traffic_is_never_a_loss(
         await publish(firewall)
         for _ in range(MIN_LOST):
             assert is_allowed({**boxes, "host": host}[client], *server)
-        counts = await firewall.count()
+        counts = await firewall.diagnosis.count()
         assert any(counts[path.left] for path in STACK_PATHS)
         assert losses_between({}, counts) == []
 
@@ -134,10 +134,10 @@ def test_a_dns_socket_that_is_older_than_the_counters_is_no_loss(
         with boxes["front"].socket() as client:
             client.settimeout(PATIENCE)
             for _ in range(10):
-                before = await firewall.count()
+                before = await firewall.diagnosis.count()
                 client.sendto(b"?", (OUTSIDE, 53))
                 client.recv(1)
-                counts = await firewall.count()
+                counts = await firewall.diagnosis.count()
                 assert counts[EGRESS_ARRIVES.entered] > before[EGRESS_ARRIVES.entered]
                 assert losses_between(before, counts) == []
 
@@ -169,7 +169,7 @@ def test_a_busy_host_has_no_counters_until_a_user_asks_or_the_rules_change(
     async def scenario(firewall: Firewall) -> None:
         assert await has_counters(firewall)
         await pause(firewall)
-        firewall.check.resume()
+        firewall.diagnosis.check.resume()
         assert await has_counters(firewall)
         await pause(firewall)
         host.run("sh", "-ec", iptables("-t mangle -A FORWARD -j DROP"))
@@ -178,7 +178,7 @@ def test_a_busy_host_has_no_counters_until_a_user_asks_or_the_rules_change(
             attempt(boxes["front"], OUTSIDE, 80, wait=0.05)
         monkeypatch.setattr(outcome, "BUSY_RATE", 0)
         assert await has_counters(firewall), "however busy the host is"
-        assert "ip mangle FORWARD" in provoked(Code.PACKETS_FILTERED, firewall.losses(*Traffic))
+        assert "ip mangle FORWARD" in provoked(Code.PACKETS_FILTERED, firewall.diagnosis.losses(*Traffic))
 
     monkeypatch.setattr(outcome, "MIN_COUNTING", 0)
     serve(run, during=scenario)

@@ -62,8 +62,8 @@ class ExternalProbes:
         return await self._dropped(Traffic.EGRESS)
 
     async def _read_counters(self) -> Counts:
-        self._kernel.firewall.check.resume()  # the counting of dropped packets may be paused
-        return await self._kernel.firewall.count()
+        self._kernel.firewall.diagnosis.check.resume()  # the counting of dropped packets may be paused
+        return await self._kernel.firewall.diagnosis.count()
 
     async def _dropped(
         self, *traffic: Traffic, since: Counts | None = None, version: int = 4
@@ -73,7 +73,7 @@ class ExternalProbes:
         seen = losses_between(since, counts) if since else []
         return [
             Dropped(text=loss.facts, advice=loss.remedy, may_be_intended=loss.code is Code.PACKETS_FILTERED)
-            for loss in firewall.losses(*traffic, seen=seen, versions=[version])
+            for loss in firewall.diagnosis.losses(*traffic, seen=seen, versions=[version])
         ]
 
     async def ingress(self, request: tuple[str, str, int]) -> IngressState:

@@ -1,7 +1,8 @@
 """tulle's own nftables rules. They keep working without the daemon.
 
-- The main table: ``table`` loads the ``ruleset``, which has the rules of ``default_gateway``, ``after_dnat``,
-  ``other_clients``, ``missing_routes``, ``lost_marks``, ``mss_clamping``, ``wireguard_rules`` and ``pods``.
+- The entry point is ``table``. It fits the ``main_table`` to the ``host_layout``, and to other firewalls.
+- The main table's ``ruleset`` has the rules of ``default_gateway``, ``after_dnat``, ``other_clients``,
+  ``missing_routes``, ``lost_marks``, ``mss_clamping``, ``wireguard_rules`` and ``pods``.
 - Rules there, and a table for NAT: ``host_access`` with ``host_access_rules``, and ``resolver_port``.
 - A table each: ``published_ports`` with ``retry`` and ``source_routing``; ``forwarding``,
   ``gwbridge_isolation``, ``overlaps`` and ``vpn``.

@@ -1,5 +1,6 @@
 """The host's other firewalls: reads their rules, adds tulle's accept rules, and reports what they block.
 
+- The entry points: ``accept_rules`` keeps the other firewalls open, and ``diagnosis`` reports the rest.
 - Reading: ``foreign_rules`` is the common form. ``nft_rules``, ``nft_conditions`` and ``xt_matches`` decode
   nftables into it, and ``iptables_syntax`` legacy iptables.
 - Deciding: ``chain_policy`` places the ``accepted_traffic``, with ``default_deny``, ``reverse_path`` and

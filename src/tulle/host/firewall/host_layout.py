@@ -1,0 +1,55 @@
+"""The host's bridges and routes, as far as tulle's main table depends on them."""
+
+import asyncio
+from collections.abc import Sequence
+from ipaddress import IPv4Network, collapse_addresses
+
+from tulle.host.firewall import bridge_kinds
+from tulle.host.firewall.other_bridges import concerns_bridges, route_to_other_bridges
+from tulle.host.firewall.ruleset import FirewallConfig, Wanted
+from tulle.host.netlink.notifications import IPV6_ROUTES, ROUTES, ROUTING, Notifications
+from tulle.host.netlink.route_conflicts import host_routes
+
+
+class HostLayout:
+    """Reads the fields of ``Wanted`` that have the names of its methods. These raise OSError."""
+
+    def __init__(self, config: FirewallConfig) -> None:
+        self._config = config
+        self._notifications: Notifications | None = None
+        self.routes_changed = False
+        """A route has changed, and with it maybe the uplinks or subnets. The reader resets this."""
+
+    def watch(self) -> None:
+        self._notifications = Notifications(ROUTING, (ROUTES, IPV6_ROUTES), self._notified, self._lost)
+
+    def stop(self) -> None:
+        if self._notifications is not None:
+            self._notifications.close()
+
+    async def uplinks(self, wanted: Wanted) -> Sequence[str]:
+        """The bridges that connect to the underlay; none if nothing is routed. It also copies the routes to
+        other bridges, which DNS over TCP needs in any case."""
+        uplinks = await asyncio.to_thread(route_to_other_bridges, self._config.bridge)
+        return uplinks if wanted.routed.networks or wanted.exposed else ()
+
+    async def machine_bridges(self, uplinks: Sequence[str]) -> Sequence[str]:
+        found = await asyncio.to_thread(bridge_kinds.machine_bridges, self._config.bridge, uplinks)
+        return tuple(sorted(found))
+
+    async def host_subnets(self, wanted: Wanted) -> Sequence[IPv4Network]:
+        """See ``after_dnat.HOST_SUBNETS``."""
+        networks, own = wanted.routed.networks, (self._config.bridge, self._config.wireguard)
+
+        def read() -> Sequence[IPv4Network]:
+            routes = (route for route in (host_routes() if networks else ()) if route.device not in own)
+            hiding = (route for route in routes if any(map(route.hides_part_of, networks)))
+            return tuple(collapse_addresses(route.network for route in hiding))
+
+        return await asyncio.to_thread(read)
+
+    def _notified(self, data: bytes) -> None:
+        self.routes_changed = self.routes_changed or concerns_bridges(data)
+
+    def _lost(self) -> None:
+        self.routes_changed = True

@@ -1,0 +1,93 @@
+"""The desired contents of tulle's main nftables table, which are written to the kernel and read back."""
+
+import asyncio
+from collections.abc import Mapping
+from ipaddress import ip_address
+
+import msgspec
+
+from tulle.host.firewall import mss_clamping, ruleset, tables
+from tulle.host.firewall.default_gateway import EGRESS_SETS, NO_EGRESS_SETS, Routed
+from tulle.host.firewall.host_access_rules import ADMITTED, MACHINES
+from tulle.host.firewall.resolver_port import parse_ports
+from tulle.host.firewall.ruleset import ATTACHED, PEERS, FirewallConfig, Wanted
+from tulle.host.firewall.tables import OwnTables
+from tulle.host.nftables import nft
+from tulle.host.nftables.nfnetlink import key_of
+
+
+class AddressSet(msgspec.Struct):
+    """IP addresses in the table. They can change while its rules stay loaded."""
+
+    names: Mapping[int, str]  # of the nftables sets, by IP version
+    addresses: frozenset[str] = frozenset()
+
+    def read(self) -> None:
+        """Take the addresses from the kernel. Blocking."""
+        members = (member for name in self.names.values() for member in tables.MAIN.members(name))
+        self.addresses = frozenset(str(ip_address(key_of(member))) for member in members)
+
+
+class MainTable:
+    """All methods raise OSError. ``Firewall`` orders the calls."""
+
+    def __init__(self, config: FirewallConfig, own_tables: OwnTables) -> None:
+        self.config = config
+        self.in_kernel = own_tables.own(tables.MAIN)
+        self.wanted = Wanted()
+        self.peers = AddressSet(PEERS)  # from which tunnelled packets are accepted
+        self.attached = AddressSet(ATTACHED)  # containers that reach only DNS and ping on this host
+        self.admitted = AddressSet({4: ADMITTED})  # containers that reach this host at their default gateway
+
+    async def take_over(self) -> bool:
+        """Keep the addresses, networks and DNS ports in a previous daemon's table, and find out which
+        expressions the kernel has. Returns whether it can count packets."""
+        routed = await asyncio.to_thread(self._read_sets)
+        # Concurrently, because each trial waits about 12 ms for an RCU grace period.
+        can_reject, can_clamp, can_rewrite, can_find_sockets, can_count = await asyncio.gather(
+            asyncio.to_thread(nft.can_reject),
+            asyncio.to_thread(mss_clamping.is_supported),
+            asyncio.to_thread(nft.can_rewrite),
+            asyncio.to_thread(nft.can_find_sockets),
+            asyncio.to_thread(nft.can_count),
+        )
+        comments = await asyncio.to_thread(self.in_kernel.comments) if self.config.resolver else ()
+        self.wanted = Wanted(
+            routed=routed,
+            can_reject=can_reject,
+            can_clamp=can_clamp,
+            can_rewrite=can_rewrite,
+            can_find_sockets=can_find_sockets,
+            resolver_ports=parse_ports(comments),
+        )
+        return can_count
+
+    def _read_sets(self) -> Routed:
+        for each in (self.peers, self.attached, self.admitted):
+            each.read()
+        networks, without_egress = (
+            nft.parse_networks(tables.MAIN.members(sets["ip"])) for sets in (EGRESS_SETS, NO_EGRESS_SETS)
+        )
+        return Routed(networks, without_egress)
+
+    async def change_addresses(self, changed: AddressSet, before: frozenset[str]) -> None:
+        """Update a set that had the addresses ``before``."""
+        after = changed.addresses
+        added, removed = (list(map(ip_address, ips)) for ips in (after - before, before - after))
+        await asyncio.to_thread(self.in_kernel.change_addresses, changed.names, added, removed)
+
+    async def write(self) -> None:
+        """Replace the whole table. The entries that its rules have added to ``MACHINES`` are kept."""
+        await asyncio.to_thread(self._write)
+
+    def _write(self) -> None:
+        machines = {key_of(member): member for member in tables.MAIN.members(MACHINES)}
+        commands = ruleset.whole_table(
+            self.config,
+            self.peers.addresses,
+            self.wanted,
+            self.attached.addresses,
+            self.admitted.addresses,
+            list(map(nft.expiring_address, machines.values())),
+        )
+        self.in_kernel.write(commands)
