@@ -10,7 +10,8 @@ has the terms of the protocol.
 - ``feature`` creates the parts, and ``routes`` serves them, with the bodies in ``schema``.
 - ``members`` rotates the password and revokes hosts; ``invitations`` creates join tokens.
 - ``joining`` moves this host to another cluster, with ``readdressing``.
-- ``locking`` encrypts a cluster, with ``lock_channel``, ``peer_keys`` and ``encryption_record``.
+- ``locking`` encrypts a cluster, with ``lock_plan``, ``lock_participant``, ``lock_channel``, ``peer_keys``,
+  ``cleartext_period`` and ``encryption_record``.
 - ``inherited_options`` takes a new host's defaults from its cluster, with ``cluster_query`` and
   ``late_inheritance``.
 - ``setup`` and ``differing_options`` report problems; ``early_bootstrap`` starts the IPAM bootstrap.

@@ -1,9 +1,10 @@
 """The messages with which one host encrypts an unauthenticated cluster, and the others agree.
 
-That host sends each other host an ``OFFER`` with the state of the encrypted cluster. Each replies with an
-``ANSWER``: "", or why it does not accept the offer. ``BEGIN`` then tells them to use that state.
+That host first asks for the hosts' keys, by RPCs. It then sends each other host an ``OFFER`` with the state
+of the encrypted cluster. Each replies with an ``ANSWER``: "", or why it does not accept the offer. ``BEGIN``
+then tells them to use that state.
 
-Unlike RPCs (``core.node.rpc``), these messages change what hosts do.
+Unlike RPCs (``core.node.rpc``), these three messages change what hosts do.
 """
 
 import asyncio
@@ -11,7 +12,9 @@ from typing import Any
 
 import msgspec
 
+from tulle.core.node.rpc import Subject
 from tulle.instant import Instant
+from tulle.membership.cluster_conversion import Conversion
 from tulle.mesh.channel import OnlyUnicasts, Unicast
 from tulle.mesh.gossip.packed_message import pack, unpack
 from tulle.mesh.peername import PeerName
@@ -19,6 +22,32 @@ from tulle.mesh.peername import PeerName
 OFFER, ANSWER, BEGIN = range(3)
 
 _FORMAT = 1
+
+
+class Initiator(msgspec.Struct, frozen=True, array_like=True):
+    """The host that asks for another host's key, with its own key. ``trusted_subnets``: see ``Offer``."""
+
+    name: int
+    key: bytes
+    trusted_subnets: str = ""
+
+
+class Ready(msgspec.Struct, frozen=True):
+    """The host key, and the neighbours to which no encrypted frames pass."""
+
+    key: bytes
+    blocked: list[str]
+
+
+KEY_RPC = Subject("host-key", Initiator, bytes)
+READY_RPC = Subject("lock-ready", Initiator, Ready, timeout=8.0)
+
+
+class Offer(msgspec.Struct, frozen=True, array_like=True):
+    """The state of the encrypted cluster. Within ``trusted_subnets``, traffic stays unencrypted."""
+
+    conversion: Conversion
+    trusted_subnets: str
 
 
 class _Message(msgspec.Struct, frozen=True, array_like=True):
