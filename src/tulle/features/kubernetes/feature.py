@@ -1,7 +1,7 @@
 """Plugs the Kubernetes pod network into the daemon: creates and starts the parts of this package."""
 
 import asyncio
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from functools import partial
 from ipaddress import IPv4Address, IPv6Address, ip_address
 from typing import Any
@@ -70,17 +70,15 @@ _NOT_FOR_PODS = {
 
 
 class Kubernetes(Feature):
-    """``restart`` stops the daemon and starts it again."""
-
-    def __init__(self, core: Core, restart: Callable[[], None]) -> None:
+    def __init__(self, core: Core) -> None:
         options = core.options
         if not core.kernel.path.in_kernel:
             raise UserError(f"a Kubernetes node needs eBPF: {core.kernel.path.reason}")
         self._core, self._client = core, Client.in_cluster()
-        self._nodes = Nodes(core, self._client, restart)  # finds the other nodes, and connects to them
+        self._nodes = Nodes(core, self._client)  # finds the other nodes, and connects to them
         self._unreached = UnreachedNodes(core, self._nodes)
-        self._range = PodRange(core, self._client, self._nodes, restart)
-        self._secret = PasswordSecret(core, self._client, restart)
+        self._range = PodRange(core, self._client, self._nodes)
+        self._secret = PasswordSecret(core, self._client)
         self._api_server = ApiEndpoints(self._client, core.kernel.firewall)
         self._watches: list[Watch[Any]] = [*self._nodes.watches, self._secret.watch, self._api_server.watch]
         assert core.runner.node.starting_pods is not None

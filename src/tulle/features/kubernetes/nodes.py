@@ -107,10 +107,10 @@ def departed_peers(
 
 
 class Nodes:
-    """A peer's host name is the name of its Node. ``restart`` starts the daemon again."""
+    """A peer's host name is the name of its Node."""
 
-    def __init__(self, core: Core, client: Client, restart: Callable[[], None]) -> None:
-        self._restart = restart
+    def __init__(self, core: Core, client: Client) -> None:
+        self._restart = core.restart
         # Our peer ID and the UID of our Node, as stored. It tells whether the Node was deleted since.
         self._registration = stored.read(core.records, stored.REGISTRATION, registry.Registration)
         self._runner, self._addresses, self._client = core.runner, core.addresses, client

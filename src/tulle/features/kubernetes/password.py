@@ -8,7 +8,6 @@ node that is behind the others never undoes a change.
 import logging
 import secrets
 from base64 import b64decode, b64encode
-from collections.abc import Callable
 from hashlib import sha256
 
 from tulle.core.core import Core
@@ -81,11 +80,11 @@ def _digest(password: str) -> str:
 
 
 class PasswordSecret:
-    """Keeps the Secret up to date. ``restart`` starts the daemon again, which then reads the Secret."""
+    """Keeps the Secret up to date. A daemon reads it only at its start."""
 
-    def __init__(self, core: Core, client: Client, restart: Callable[[], None]) -> None:
+    def __init__(self, core: Core, client: Client) -> None:
         self._node, self._pump = core.runner.node, core.runner.pump
-        self._client, self._restart = client, restart
+        self._client, self._restart = client, core.restart
         self._saved = stored.read(core.records, stored.PASSWORD, str)
         """The state file's copy of the Secret's password."""
         self._at_launch = self._saved  # the password with which this daemon was started

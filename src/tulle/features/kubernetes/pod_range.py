@@ -9,7 +9,6 @@ Kubernetes has configured for pods and Services. ``nodes.registry`` watches the 
 """
 
 import logging
-from collections.abc import Callable
 from ipaddress import IPv4Network
 
 from tulle.config import flag_values
@@ -54,10 +53,8 @@ async def requested_range(
 
 
 class PodRange:
-    """``restart`` starts the daemon again."""
-
-    def __init__(self, core: Core, client: Client, nodes: Nodes, restart: Callable[[], None]) -> None:
-        self._core, self._client, self._nodes, self._restart = core, client, nodes, restart
+    def __init__(self, core: Core, client: Client, nodes: Nodes) -> None:
+        self._core, self._client, self._nodes = core, client, nodes
         self._range = core.addresses.allocator.config.allocation_range
         self._cluster: ClusterRanges | None = None
         self._read_at = self._started = now().mono
@@ -159,7 +156,7 @@ class PodRange:
         runner = self._core.runner
         runner.node.keep(stored.record(stored.DISCARD, reason))
         await runner.saved()
-        self._restart()
+        self._core.restart()
 
     async def _bootstrap(self, config_map: KeyValues, may_replace: bool) -> float | None:
         """Adopt the ConfigMap's ring, or propose the first one. Returns the seconds until a retry, if any.
@@ -173,7 +170,7 @@ class PodRange:
             return None
         if stored_ring is not None and not may_replace:
             log.info("another node has created the IPAM ring, with another range; starting again")
-            self._restart()
+            self._core.restart()
             return None
         # Only the default, an observer that ``launch`` has set, takes its first ring from the ConfigMap.
         if options.ipalloc_init != Observer() or options.chosen_bootstrap is not None:

@@ -23,7 +23,6 @@ from tulle.features.membership.inherited_options import (
     has_same_values,
     what_is_missing,
 )
-from tulle.features.membership.joining import Move
 from tulle.features.published_ports.unrestricted_host import MAX_ASKED, PUBLISHED_ADDRESSES
 from tulle.host.concurrency.checks import Check
 from tulle.mesh.peername import PeerName
@@ -40,10 +39,8 @@ INTERVAL = 5.0
 class LateInheritance:
     """``open_ports`` is called if the options that this daemon has started with prove right."""
 
-    def __init__(
-        self, core: Core, move: Move, restart: Callable[[], None], open_ports: Callable[[], None]
-    ) -> None:
-        self._core, self._move, self._restart, self._open_ports = core, move, restart, open_ports
+    def __init__(self, core: Core, open_ports: Callable[[], None]) -> None:
+        self._core, self._open_ports = core, open_ports
         self._missing = what_is_missing(core.records)
         self.check = Check("the options of the cluster", self._inherit)
         self.problem: Problem | None = None
@@ -57,7 +54,7 @@ class LateInheritance:
         if self._missing is None:
             return None
         announced = await self._ask_neighbours()
-        if announced is None or self._move.next is not None:  # after another restart, it checks again
+        if announced is None or self._core.pending_restart is not None:  # the next run checks again
             return INTERVAL
         core, self._missing, self.problem = self._core, None, None
         record = final_record(core.options, core.records, announced)
@@ -66,8 +63,7 @@ class LateInheritance:
             self._open_ports()
         else:
             log.info("restarting to inherit the options of the cluster")
-            self._move.next = lambda _: [Save(*record)]
-            self._restart()
+            core.restart(lambda _: [Save(*record)])
         return None
 
     async def _ask_neighbours(self) -> Mapping[str, str] | None:

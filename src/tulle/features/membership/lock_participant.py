@@ -4,7 +4,6 @@
 key, and follows (``peer_keys``).
 """
 
-import asyncio
 import logging
 import random
 from collections.abc import Callable, Sequence
@@ -20,7 +19,7 @@ from tulle.datapath.transport import TransportState
 from tulle.errors import BadMessage, StorageError, UserError
 from tulle.events import Save
 from tulle.features.membership.cleartext_period import CLEARTEXT_UNTIL
-from tulle.features.membership.joining import Move, trusted_subnets_record
+from tulle.features.membership.joining import trusted_subnets_record
 from tulle.features.membership.lock_channel import (
     ANSWER,
     BEGIN,
@@ -62,17 +61,9 @@ class Attempt(msgspec.Struct, frozen=True):
 class Participant:
     """``on_answer`` gets each ANSWER to the current attempt, which this host has then offered."""
 
-    def __init__(
-        self,
-        core: Core,
-        host_key: HostKey,
-        on_answer: Callable[[PeerName, str], None],
-        move: Move,
-        restart: Callable[[], None],
-    ) -> None:
+    def __init__(self, core: Core, host_key: HostKey, on_answer: Callable[[PeerName, str], None]) -> None:
         self._runner, self._node, self._rpc = core.runner, core.runner.node, core.rpc
-        self._on_answer = on_answer
-        self._move, self._restart = move, restart
+        self._restart, self._on_answer = core.restart, on_answer
         options, mesh = core.options, self._node.mesh
         self.me = ThisHost(host_key, mesh.self_name, options.nickname, None, kubernetes=options.kubernetes)
         self.attempt = Attempt()
@@ -181,5 +172,4 @@ class Participant:
         changes = [*self.attempt.member_state, *settings, CLEARTEXT_UNTIL]
         # In a partial mesh, this daemon may still have to relay BEGIN to other hosts.
         delay = 10 * _RESTART_DELAY if self._node.mesh.is_partial else _RESTART_DELAY
-        self._move.next = lambda _: changes
-        asyncio.get_running_loop().call_later(delay, self._restart)
+        self._restart(lambda _: changes, delay)

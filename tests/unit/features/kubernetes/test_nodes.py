@@ -12,7 +12,7 @@ from virtual_clock import VirtualLoop
 
 from features.kubernetes.fake_api import FakeApi
 from testlib.problem_codes import provoked, provoked_alone
-from testlib.stand_ins import UNUSED, async_returning
+from testlib.stand_ins import async_returning
 from tulle.features.kubernetes import nodes as module
 from tulle.features.kubernetes import registry
 from tulle.features.kubernetes.client import NODES
@@ -64,7 +64,7 @@ class Cluster:
             return SimpleNamespace(addresses=100)
 
         core.addresses.takeover, core.addresses.held_by = takeover, lambda _: []
-        nodes = Nodes(core, self.api, UNUSED)
+        nodes = Nodes(core, self.api)
         for part in (*nodes.watches, *nodes.checks):
             self._tasks.add(self._runner.get_loop().create_task(part.run()))
         return nodes

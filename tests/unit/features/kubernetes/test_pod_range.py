@@ -29,7 +29,7 @@ def test_an_announcement_that_arrives_during_the_check(monkeypatch: pytest.Monke
         return cluster_ranges.ClusterRanges()
 
     monkeypatch.setattr(cluster_ranges, "read", read)
-    pod_range = PodRange(core, UNUSED, nodes, UNUSED)
+    pod_range = PodRange(core, UNUSED, nodes)
     asyncio.run(pod_range._reconcile())
     nodes.write_ring.assert_not_called()
     asyncio.run(pod_range._reconcile())
@@ -44,7 +44,7 @@ async def test_the_range_stays_while_the_services_are_unknown(
     nodes = SimpleNamespace(is_current=True, all=[], listeners=[], registry=SimpleNamespace(only=config_map))
     monkeypatch.setattr(cluster_ranges, "read", async_raising(ApiError("forbidden", FORBIDDEN)))
     monkeypatch.setattr(route_conflicts, "hidden_part", async_returning(""))
-    pod_range = PodRange(rig.core, UNUSED, nodes, restart=UNUSED)
+    pod_range = PodRange(rig.core, UNUSED, nodes)
     await pod_range._reconcile()
     assert not pod_range.may_change, "new pods need not wait"
     assert "cannot change" in pod_range.problems()[0].facts

@@ -26,7 +26,7 @@ def test_a_secret_that_is_missing_or_has_another_password(rig: FeatureRig) -> No
     async def scenario() -> None:
         api: Any = FakeApi()
         rig.node.members.commands.rotate(b"ours")
-        secret = password.PasswordSecret(rig.core, api, UNUSED)
+        secret = password.PasswordSecret(rig.core, api)
         watching = asyncio.create_task(secret.watch.run())
         await asyncio.sleep(1)
         assert "is missing" in provoked_alone(Code.KUBE_MANIFEST_INCOMPLETE, secret.problems())

@@ -12,7 +12,6 @@ from tulle.errors import UserError
 from tulle.features.membership import inherited_options
 from tulle.features.membership.cluster_query import OMITTED, Answer, options_in
 from tulle.features.membership.inherited_options import INHERITED_RECORD, inherit, to_pass_on, with_inherited
-from tulle.features.membership.joining import Move
 from tulle.features.membership.late_inheritance import LateInheritance
 from tulle.host.state.store import Record
 from tulle.problems import Code
@@ -138,8 +137,8 @@ async def connected_later(
     ``seeds``: the hosts that have bootstrapped IPAM.
     """
     options = LaunchOptions(peers=tuple(peers.split()), invitation=UNUSED if has_token else None)
-    core = MagicMock(options=options, records=[await inherit(options, None)])
-    mesh, move, restart, open_ports = core.runner.node.mesh, Move(), MagicMock(), MagicMock()
+    core = MagicMock(options=options, records=[await inherit(options, None)], pending_restart=None)
+    mesh, restart, open_ports = core.runner.node.mesh, core.restart, MagicMock()
     mesh.links.return_value = [
         MagicMock(peer=name, cluster_options="" if name == "weave" else json.dumps(ANSWERS[name]))
         for name in neighbours.split()
@@ -149,9 +148,10 @@ async def connected_later(
     core.runner.node.hosts.me, core.runner.node.ipam.ring.seeds = "me", tuple(seeds.split())
     response = UserError("no response") if addresses is None else addresses
     core.rpc.call_each = AsyncMock(side_effect=lambda asked, *_: dict.fromkeys(asked, response))
-    inheritance = LateInheritance(core, move, restart, open_ports)
+    inheritance = LateInheritance(core, open_ports)
     await inheritance._inherit()
-    saves = move.next([]) if move.next else [call.args[0] for call in core.runner.node.keep.call_args_list]
+    kept = [call.args[0] for call in core.runner.node.keep.call_args_list]
+    saves = restart.call_args.args[0]([]) if restart.called else kept
     record = Record(saves[0].kind, saves[0].key, saves[0].value or b"") if saves else core.records[0]
     assert restart.called + open_ports.called == (inherited_options.what_is_missing([record]) is None)
     if inheritance.problem is not None:
