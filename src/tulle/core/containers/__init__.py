@@ -5,7 +5,7 @@
 *attached* if tulle has connected it while it ran, rather than through its engine. Every change holds the
 container's lock. An address is released only when no interface has it.
 
-- Requests: ``attach``, ``expose``, ``lookup``, ``subnet_overlap``.
+- Requests: ``attach``, ``expose`` with ``host_addresses``, ``lookup``, ``subnet_overlap``.
 - Steps of reconciling: ``default_gateway``, ``port_mappings``, ``files``, ``renumbering``.
 - Restarts of the daemon and of containers: ``takeover``, ``resuming``.
 - What is known about containers: ``inventory``, ``records`` (for all hosts), ``project_names``,
