@@ -35,13 +35,13 @@ class RecordedContainers:
         running, stopped = [], []
         # A second copy runs without DNS names, so no client connects to it.
         records = [record for record in self._records if not (record.runs and record.is_second_copy)]
-        for project in dict.fromkeys(filter(None, map(self.project_at, starts))):
+        for project in dict.fromkeys(filter(None, map(self._project_at, starts))):
             own = [each for each in records if each.project == project and self._locations(each, text)]
             running += [at for record in own if record.runs for at in self._locations(record, text)]
             stopped += own
         return self._not_running(text, stopped, starts[0]) if stopped and not running else running
 
-    def project_at(self, location: Location) -> str:
+    def _project_at(self, location: Location) -> str:
         """The Compose project of the running container there; "" if it has none, or no record."""
         for record in self._records:
             is_there = record.runs and format_name(record.host) == location.peer

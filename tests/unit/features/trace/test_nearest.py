@@ -40,10 +40,10 @@ async def traced_from_h1(start: Location, drained: Sequence[str] = ()) -> Locati
     follow = AsyncMock(return_value=Trace(reached=True, steps=[]))
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(search.Search, "find", staticmethod(find))
-        patch.setattr(tracer.Tracer, "_diagnose_path", follow)
+        patch.setattr(tracer.PathTester, "diagnose", follow)
         traces = tracer.Tracer(rpc, async_returning(report), list, list)
         await traces.trace(start.name, "nearest.cache", None, False)
-    return follow.call_args.args[1].end.location
+    return follow.call_args.args[0].end.location
 
 
 @pytest.mark.parametrize(

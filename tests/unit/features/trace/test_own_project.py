@@ -16,14 +16,13 @@ from tulle.trace.facts import Found, Location, Trace
 
 @dataclass
 class Service:
-    """A container on the network shop. A host of version 0.15 gossips no record."""
+    """A container on the network shop."""
 
     name: str
     host: int
     project: str = "shop"
     state: State = State.RUNNING
     is_second_copy: bool = False
-    has_record: bool = True
 
     def record(self) -> ContainerRecord:
         names = () if self.is_second_copy else (self.name,)
@@ -69,7 +68,7 @@ async def traced_from_h1(*databases: Service) -> str:
         return await find(*request), None
 
     def recorded_containers() -> Sequence[ContainerRecord]:
-        return [service.record() for service in services if service.has_record]
+        return [service.record() for service in services]
 
     peers = [SimpleNamespace(name=format_name(PeerName(number))) for number in (1, 2)]
     router = SimpleNamespace(name=peers[0].name, peers=peers)
@@ -80,15 +79,15 @@ async def traced_from_h1(*databases: Service) -> str:
     follow = AsyncMock(return_value=Trace(reached=True, steps=[]))
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr("tulle.features.trace.search._host", lambda *_: None)
-        patch.setattr(tracer.Tracer, "_diagnose_path", follow)
+        patch.setattr(tracer.PathTester, "diagnose", follow)
         traces = tracer.Tracer(rpc, async_returning(report), list, list)
         trace = await traces.trace("web", "db", 5432, False)
-    return follow.call_args.args[1].end.location.host if follow.called else trace.steps[0].advice
+    return follow.call_args.args[0].end.location.host if follow.called else trace.steps[0].advice
 
 
-async def test_a_stopped_copy_is_not_started_while_a_host_of_the_previous_release_runs_the_service() -> None:
+async def test_a_stopped_copy_is_not_started_while_another_host_runs_the_service() -> None:
     stopped = Service("db", 1, state=State.STOPPED)
-    assert await traced_from_h1(stopped, Service("db", 2, has_record=False)) == "h2"
+    assert await traced_from_h1(stopped, Service("db", 2)) == "h2"
 
 
 async def test_another_projects_service_does_not_replace_a_stopped_one() -> None:

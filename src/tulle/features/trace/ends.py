@@ -1,0 +1,164 @@
+"""Resolves what a user has written for the start and the end of a trace, with the help of ``search``.
+
+The result for each is ``AtContainer``, ``AtHost`` or ``NotFound``. A function returns a ``Trace`` instead if
+the search alone explains why no packet would arrive.
+"""
+
+import asyncio
+from collections.abc import Sequence
+
+import msgspec
+
+from tulle.core.containers.lookup import begins_name
+from tulle.features.trace import requests
+from tulle.features.trace.path_tester import LOOKUP_TIMEOUT
+from tulle.features.trace.requests import NameQuery
+from tulle.features.trace.rpc import TraceRpc
+from tulle.features.trace.search import Search
+from tulle.names.nearest import without_nearest
+from tulle.networks.address_arguments import is_ip
+from tulle.trace.ambiguity import not_on_network, share_network
+from tulle.trace.facts import Found, Location, Trace
+from tulle.trace.path import End
+
+
+class Located(msgspec.Struct, frozen=True):
+    """What matches ``text``. A container has a location for each address, and a name may have replicas."""
+
+    text: str
+    locations: Sequence[Location]
+    nearest_name: str = ""  # the user's ``nearest.NAME``, of which ``text`` is the result
+
+    @property
+    def first(self) -> Location:
+        return self.locations[0]
+
+
+class AtContainer(Located, frozen=True):
+    pass
+
+
+class AtHost(Located, frozen=True):
+    @property
+    def is_underlay_address(self) -> bool:
+        """Whether ``text`` is the host's ordinary address, which for containers is external."""
+        return is_ip(self.text) and self.first.address != self.text
+
+
+class NotFound(msgspec.Struct, frozen=True):
+    """No running container and no host matches ``text``. It may be outside the cluster."""
+
+    text: str
+    why: Found
+    added_name: str = ""  # the user's name from ``dns add``, of which ``text`` is the address
+
+    @property
+    def locations(self) -> Sequence[Location]:
+        return ()
+
+
+type Resolved = AtContainer | AtHost | NotFound
+
+
+class Ends:
+    def __init__(self, rpc: TraceRpc, search: Search) -> None:
+        self._rpc, self._search = rpc, search
+
+    async def find(self, text: str) -> Resolved:
+        """The containers or the host with this name, ID or address."""
+        found = await self._search.find(text)
+        return _located(text, found.locations) if found.locations else NotFound(text, found)
+
+    async def follow_names(self, start: Resolved, end: Resolved) -> tuple[Resolved, Resolved] | Trace:
+        """Resolve the names that only DNS knows, or whose meaning depends on the start."""
+        if isinstance(in_project := await self._prefer_own_project(start, end), Trace):
+            return in_project
+        start = await self._follow_added_name(start)
+        return start, await self._follow_added_name(await self._follow_nearest(start, in_project))
+
+    async def _prefer_own_project(self, start: Resolved, end: Resolved) -> Resolved | Trace:
+        """The containers with the end's name in the start's Compose project, which DNS prefers too, or else
+        ``end``. Returns a trace if they are all stopped.
+        """
+        own = [] if is_ip(end.text) else self._search.recorded.in_own_project(start.locations, end.text)
+        if isinstance(own, Trace):
+            return own
+        # On a network that projects share, the source may use another project's container on purpose.
+        if share_network(start.locations, end.locations) and not share_network(start.locations, own):
+            return end
+        confirmed = await self._search.confirmed(own) if own else []
+        return _located(end.text, confirmed) if confirmed else end
+
+    async def _follow_added_name(self, end: Resolved) -> Resolved:
+        """What has the address of a name from ``dns add``."""
+        if not isinstance(end, NotFound) or not (record := self._search.added_name(end.text)):
+            return end
+        holder = await self.find(str(record.ip))
+        if isinstance(holder, NotFound):
+            return NotFound(holder.text, holder.why, added_name=record.name.rstrip("."))
+        return holder
+
+    async def _follow_nearest(self, start: Resolved, end: Resolved) -> Resolved:
+        """The replica that the start gets for ``nearest.NAME``."""
+        if isinstance(start, Located) and isinstance(end, NotFound) and without_nearest(end.text):
+            replica = await self.find(await self._nearest(start.first, end.text))
+            if isinstance(replica, Located):
+                return msgspec.structs.replace(replica, nearest_name=end.text)
+        return end
+
+    async def _nearest(self, start: Location, name: str) -> str:
+        """An address that the start gets for ``nearest.NAME``; else NAME, whose trace shows why not."""
+        plain = without_nearest(name)
+        if start.is_host:
+            return self._search.nearest_replica(plain, start.peer) or plain
+        query = NameQuery(address=start.address, name=name)
+        found, _ = await self._rpc.try_call(start.peer, requests.NAMES, query, LOOKUP_TIMEOUT)
+        addresses = found.addresses if found is not None else []
+        return min(addresses, key=lambda address: (address == start.address, address), default=plain)
+
+    async def widen_to_common_network(self, start: Located, end: Located) -> tuple[Located, Located] | Trace:
+        """If the first matches share no network, try the start's other networks, and then other containers
+        with the end's name. Returns a trace if the start cannot see that name.
+        """
+        if share_network(start.locations, end.locations) or isinstance(start, AtHost):
+            return start, end
+        search = self._search
+        if dns_name(start.first, start.text):
+            start = msgspec.structs.replace(
+                start, locations=await search.with_other_networks(start.locations)
+            )
+        if not dns_name(end.first, end.text):
+            return start, end
+        # The hosts that replied first may have the containers of another project.
+        same_named, all_ends = await asyncio.gather(
+            search.everywhere(start.text), search.everywhere(end.text)
+        )
+        if share_network(start.locations, all_ends):
+            return start, msgspec.structs.replace(end, locations=all_ends)
+        # The short name is only an alias on another network, or is for a start with the same name.
+        is_alias = end.first.name != end.text and bool(end.first.network)
+        if "." not in end.text and (is_alias or share_network(same_named, end.locations)):
+            return not_on_network(start.first, end.text, end.first)
+        return start, end
+
+
+def _located(text: str, locations: Sequence[Location]) -> AtContainer | AtHost:
+    return (AtHost if locations[0].is_host else AtContainer)(text, locations)
+
+
+def best_pair(starts: Sequence[Location], ends: Sequence[Location]) -> tuple[Location, Location]:
+    """The first addresses of both that are on the same network, or else the first ones."""
+    pairs = [(location, other) for location in starts for other in ends]
+    return next((pair for pair in pairs if pair[0].network == pair[1].network), pairs[0])
+
+
+def dns_name(location: Location, text: str) -> str:
+    """What a user has written, if it is a DNS name of this container."""
+    return text if not location.is_host and begins_name(location.names, text) else ""
+
+
+def as_written(location: Location, text: str) -> End:
+    """A container may have several names: show the name that the user gave."""
+    if not dns_name(location, text) or text == location.name:
+        return End(location)
+    return End(msgspec.structs.replace(location, name=text, own_name=location.name))
