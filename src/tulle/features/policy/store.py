@@ -1,16 +1,24 @@
-"""Stores the allow rules of this host's containers in the state file."""
+"""Stores the allow rules of this host's containers in the state file, and decides how long they last.
+
+Docker reports when a container is removed, so rules that are marked ``in_docker`` stay until then. Other
+engines do not, so their containers' rules end when the container stops, unless its restart would need them.
+"""
 
 import logging
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Set
 
 import msgspec
 
 from tulle.events import Save
 from tulle.host.state.store import Record
+from tulle.networks.container_reference import is_engine_id
 
 log = logging.getLogger(__name__)
 
 _KIND = "rules"
+
+MAX_KEPT = 1000
+"""Rules of containers that do not run, and whose removal no engine reports."""
 
 
 class StoredPolicy(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -45,6 +53,7 @@ class PolicyStore:
         """The Docker containers with rules."""
         self.command_listeners: list[Callable[[], None]] = []
         """Called when the rules of a command have changed."""
+        self._has_heard_docker = False  # see ``obsolete_after_listing``
         for kind, key, value in records:
             if kind == _KIND:
                 try:
@@ -71,6 +80,33 @@ class PolicyStore:
         if given.command != before.command:
             for listener in self.command_listeners:
                 listener()
+
+    def obsolete_after_stop(self, ident: str, find_running: Callable[[], Set[str]]) -> list[str]:
+        """The containers whose rules can be forgotten now that this container has stopped.
+
+        Podman restarts a container with the same id and reports its label again, so only commands are kept.
+        It never reports a removal, so the oldest are forgotten beyond ``MAX_KEPT``.
+        """
+        policy = self.get(ident)
+        if policy.in_docker:
+            return []
+        running = find_running()
+        if ident in running:  # it was started again before its former interface was gone
+            return []
+        if policy.command is None or not is_engine_id(ident):
+            return [ident]
+        outside_docker = (other for other, stored in self._known.items() if not stored.in_docker)
+        return [other for other in outside_docker if other not in running][:-MAX_KEPT]
+
+    def obsolete_after_listing(self, exists: Callable[[str], bool]) -> list[str]:
+        """The containers that Docker has removed while no daemon ran, now that it has listed all others.
+
+        Docker reports later removals, so only the first call finds any.
+        """
+        if self._has_heard_docker:
+            return []
+        self._has_heard_docker = True
+        return [ident for ident, stored in self._known.items() if stored.in_docker and not exists(ident)]
 
     def _remember(self, ident: str, given: StoredPolicy) -> None:
         self._known.pop(ident, None)
