@@ -14,6 +14,7 @@ import pytest
 from e2e.releases import released_host
 from lab import Container, Host, Lab, Mode, wait_until
 from lab.wait import SLOWNESS
+from tulle.host.containers.reannounce import PAUSES
 from tulle.host.dns.container_resolvers import DOCKER_RESOLVER
 from tulle.host.probes.packets import look_up
 
@@ -52,8 +53,9 @@ def wait_cached(host: Host, client: Container, name: str, addresses: set[IPv4Add
 
 
 def wait_for_last_announcement(host: Host) -> None:
-    """A host announces a new container twice. After each time, other kernels wait for a heartbeat."""
-    time.sleep(2.5)
+    """A host announces a new container twice, and more often if it has just connected. After each time, other
+    kernels wait for a heartbeat."""
+    time.sleep(sum(PAUSES) + 2.5)
     host.report()  # its daemon has had its turn
 
 
