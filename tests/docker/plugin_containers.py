@@ -40,3 +40,7 @@ def pings(engine: Engine, container: str, target: object) -> bool:
 
 def wait_reached(engine: Engine, container: str, target: object) -> None:
     wait_until(lambda: pings(engine, container, target), what=f"{container} reaches {target}")
+
+
+def ipam_driver(engine: Engine, network: str) -> str:
+    return str(engine.api("GET", f"/networks/{network}")[1].get("IPAM", {}).get("Driver"))

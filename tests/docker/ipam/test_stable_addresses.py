@@ -4,7 +4,7 @@ from collections.abc import Iterable
 from ipaddress import IPv4Address
 
 import pytest
-from plugin_containers import address, start
+from plugin_containers import address, ipam_driver, start
 
 from lab import wait_until
 from lab.engines import IMAGE, Engine
@@ -30,10 +30,6 @@ def addresses(engine: Engine, names: Iterable[str], network: str) -> dict[str, I
     return {name: address(engine, name, network) for name in names}
 
 
-def ipam_driver(engine: Engine, network: str) -> str:
-    return str(engine.api("GET", f"/networks/{network}")[1].get("IPAM", {}).get("Driver"))
-
-
 def test_services_that_start_in_another_order_do_not_swap_addresses(joined: list[Engine]) -> None:
     first, _ = joined
     first.docker(*CREATE, "--subnet", "10.98.1.0/24", "shop")
@@ -53,12 +49,11 @@ def test_services_that_start_in_another_order_do_not_swap_addresses(joined: list
 
 
 def test_an_existing_network_gets_tulles_allocator_when_its_containers_stop(joined: list[Engine]) -> None:
-    """A container that is connected immediately leaves the network with Docker's allocator, as 0.16 did."""
+    """A running container that is connected first leaves the network with Docker's allocator, as 0.16 did."""
     first, second = joined
     first.run("web", options=["--network", "tulle"])
-    settings = {"Name": "blog", "Driver": "tulle", "IPAM": {"Options": {}}}
-    assert first.api("POST", "/networks/create", settings)[0] == 201
-    assert first.api("POST", "/networks/blog/connect", {"Container": "web"})[0] == 200
+    first.docker(*CREATE, "blog")
+    first.docker("network", "connect", "blog", "web")
     serve(first, "admin", "blog")
     before = addresses(first, ("web", "admin"), "blog")
     second.wait_network("blog")
@@ -89,3 +84,25 @@ def test_another_host_gets_a_reserved_address_only_if_nothing_else_is_free(joine
     while not taken & set(stopped.values()):
         taken.add(address(second, second.docker(*run).stdout.strip(), "small"))
     assert stopped["web"] not in taken
+
+
+def test_a_crash_loop_does_not_take_the_address_of_a_stopped_service(joined: list[Engine]) -> None:
+    """Docker's pause between restarts doubles, so ``test_reservations.py`` has the loop that wraps around."""
+    first, second = joined
+    first.docker(*CREATE, "--subnet", "10.98.3.0/24", "--label", "com.docker.compose.project=loop", "loop")
+    stopped = serve(first, "db", "loop")
+    second.wait_network("loop")
+    elsewhere = serve(second, "cache", "loop")
+    first.docker("stop", "--time", "0", "db")
+    second.docker("stop", "--time", "0", "cache")
+    crash = IMAGE, "sh", "-c", "hostname -i; exit 1"
+    for engine in joined:
+        engine.docker(
+            "run", "--detach", "--name", "app", "--network", "loop", "--restart=on-failure:6", *crash
+        )
+    for engine in joined:
+        wait_until(lambda engine=engine: len(engine.docker("logs", "app").stdout.splitlines()) == 7, 120)
+        assert {str(stopped), str(elsewhere)}.isdisjoint(engine.docker("logs", "app").stdout.split())
+    first.docker("start", "db")
+    second.docker("start", "cache")
+    assert (address(first, "db", "loop"), address(second, "cache", "loop")) == (stopped, elsewhere)

@@ -62,6 +62,14 @@ async def test_a_stopped_service_keeps_its_address_beside_many_starts(host: Host
     assert await host.returns(stopped)
 
 
+@pytest.mark.slow
+async def test_a_crash_loop_that_wraps_around_a_24_spares_a_stopped_service(host: Host) -> None:
+    blog = Network(name="blog", subnet="172.21.0.0/24")
+    blog = host.channel.create(with_subnet(blog, blog.range), now())
+    stopped = await host.run("db", blog)
+    assert stopped not in [await host.run("crashing", blog) for _ in range(300)]
+
+
 async def test_a_superseded_address_is_reused_only_if_nothing_else_is_free(host: Host) -> None:
     addresses = [await host.run(f"service-{number % 10}") for number in range(WINDOW)]
     assert len(set(addresses)) == WINDOW

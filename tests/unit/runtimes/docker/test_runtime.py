@@ -4,12 +4,19 @@ from types import SimpleNamespace
 from typing import Any, cast
 from unittest.mock import Mock
 
+import msgspec
 import pytest
 
 from tulle.config.options import FlagError, parse_options
+from tulle.core.containers import Containers
+from tulle.core.containers.inventory import Inventory
+from tulle.core.networks.reservations import Reservations
 from tulle.errors import UserError
 from tulle.host.state.store import Record
+from tulle.networks.endpoints import Endpoints
+from tulle.networks.network import SHARED
 from tulle.runtimes.docker.client import DEFAULT_SOCKET, DockerClient
+from tulle.runtimes.docker.plugin.addresses.former_addresses import KIND, Holder
 from tulle.runtimes.docker.runtime import Docker, open_docker
 
 
@@ -42,7 +49,8 @@ def chosen(saved: dict[str, bytes], **flags: Any) -> str | None:
     """The socket that a daemon uses which finds these records; they are updated."""
     records = [Record("docker", key, value) for key, value in saved.items()]
 
-    docker = open_docker(parse_options(flags), cast(Any, Mock()), records, cast(Any, _Runner(saved)))
+    options = parse_options({**flags, "no_plugin": True})
+    docker = open_docker(options, cast(Any, Mock()), records, cast(Any, _Runner(saved)))
     return docker.engine.socket if docker else None
 
 
@@ -51,6 +59,18 @@ class _Runner:
 
     def __init__(self, saved: dict[str, bytes]) -> None:
         self.node = SimpleNamespace(keep=lambda record: saved.update({record.key: record.value}))
+
+
+def test_addresses_are_reserved_before_the_driver_starts() -> None:
+    """Other hosts connect earlier, and may be waiting for address space."""
+    holder = Holder(address=5, network_id=SHARED.id, container_id="1", name="web")
+    endpoints, reservations = Endpoints(), Reservations(lambda: None)
+    networks = SimpleNamespace(all=list, addresses=SimpleNamespace(reservations=reservations))
+    containers = Mock(Containers, inventory=Inventory(endpoints), endpoints=endpoints, networks=networks)
+    containers.veths, containers.exit_listeners = SimpleNamespace(locks=None), []
+    records = [Record(KIND, holder.key, msgspec.json.encode(holder))]
+    open_docker(parse_options({}), containers, records, cast(Any, _Runner({})))
+    assert reservations.is_reserved(SHARED, holder.address)
 
 
 def test_the_engine_is_the_one_specified_or_the_default() -> None:

@@ -93,6 +93,7 @@ class Plugin:
         refresh: Callable[[str], None],
         is_connected: Callable[[], bool],
         start_check: StartCheck,
+        former: FormerAddresses,
     ) -> None:
         """``is_leaving``: whether a reset removes everything from this host. ``refresh`` makes the inventory
         read a container again. ``is_connected``: whether the engine's event stream is open."""
@@ -104,11 +105,9 @@ class Plugin:
         self._networks = NetworkRecords(store, records, containers.addresses.default_subnet)
         self._rechecks = Rechecks("Docker's network driver")
         self._containers, isolated = containers, containers.networks
-        reservations = isolated.addresses.reservations
-        self.former_addresses = former = FormerAddresses(
-            containers.inventory, containers.endpoints, records, keep, isolated.all, reservations
-        )
+        self.former_addresses = former
         isolated.listeners.append(former.networks_changed)
+        former.networks_changed()  # since the daemon's start
         containers.veths.events.changed.subscribe(Subscriber.DOCKER_FORMER_ADDRESSES, former.endpoint_changed)
         self._requester = Requester(engine, containers.inventory, containers.endpoints, is_connected)
         on_idle = partial(self._rechecks.request, self._read_containers)
@@ -189,7 +188,7 @@ class Plugin:
         await self._rechecks.stop()
         await self.repair.stop()
         if self._isolated is not None:
-            await self._isolated.stop()
+            await self._isolated.ipam_change.stop()
         has_networks = bool(self.problem) or await self._remove_unused_networks()
         await self._server.close()
         await self._driver.finisher.ports.reveal_addresses(self._has_live_restore)
@@ -236,6 +235,8 @@ class Plugin:
         self._gwbridge.forget_settings()
         self._requester.engine_info = None
         self._driver.finisher.ports.set_engine_runs(False)
+        if self._isolated is not None:
+            self._isolated.ipam_change.engine_exited()
 
     async def _has_live_restore(self) -> bool:
         """Ask each time: a reload changes it without an event. An unreachable engine may be restarting."""
@@ -252,6 +253,7 @@ class Plugin:
         self._start_check.set_engine(info)
         if self._isolated is not None:
             self._isolated.publisher.engine_info = info
+            self._isolated.ipam_change.engine_started(info)
 
     async def container_ids(self) -> Mapping[str, str]:
         """The ids of Docker's containers on our networks, by host-side veth; if unknown, the IPAM holder ids
@@ -327,8 +329,6 @@ class Plugin:
 
     async def _read_containers(self) -> None:
         """Advertise the needed networks, and free the chosen addresses of containers that no longer exist."""
-        if self._isolated is not None:
-            await self._isolated.wait_for_new_networks()
         idle = set(self._ipam.idle)  # a copy: the list of containers says nothing about later releases
         if self._isolated and self._isolated.networks.channel.live and self._has_reconciled.is_set():
             containers = await self._isolated.lifecycle.read_needs()

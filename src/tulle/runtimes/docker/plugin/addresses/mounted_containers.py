@@ -14,6 +14,8 @@ from tulle.runtimes.docker.client import Info
 
 log = logging.getLogger(__name__)
 
+_MOUNTS = "image/overlay2/layerdb/mounts"
+
 
 def mounted_containers(engine: Info) -> set[str]:
     """Their IDs; empty if they are unknown, as with other storage drivers. Blocking."""
@@ -27,10 +29,16 @@ def mounted_containers(engine: Info) -> set[str]:
     return set()
 
 
+def layer_directory(data_root: str, container_id: str) -> str:
+    """The directory of a container's own layer, with the storage driver overlay2. Raises OSError."""
+    with open(f"{data_root}/{_MOUNTS}/{container_id}/mount-id", "rb", 0) as file:
+        return f"{data_root}/overlay2/{file.read().decode()}"
+
+
 def _of_overlay2(data_root: str) -> set[str]:
-    layers, mounted = f"{data_root}/image/overlay2/layerdb/mounts", set()
-    for container_id in os.listdir(layers):
-        with suppress(FileNotFoundError), open(f"{layers}/{container_id}/mount-id", "rb", 0) as file:
-            os.stat(f"{data_root}/overlay2/{file.read().decode()}/merged")
+    mounted = set()
+    for container_id in os.listdir(f"{data_root}/{_MOUNTS}"):
+        with suppress(FileNotFoundError):
+            os.stat(f"{layer_directory(data_root, container_id)}/merged")
             mounted.add(container_id)
     return mounted

@@ -3,7 +3,9 @@
 Each copy gets a ``State``. These states keep it only under a condition:
 
 - ``MAY_COLLIDE`` and ``MAY_SWAP``: the copy works, but uses Docker's IPAM driver. It is replaced unless it is
-  *pinned*: a container refers to it by its Docker ID, which a new copy lacks.
+  *pinned*: a container refers to it by its Docker ID, which a new copy lacks. For a moment,
+  its stopped containers cannot start. So ``MAY_SWAP`` is replaced only if other hosts need the network, where
+  a client can outlive a service. Until a container has run on it, the copy is left to ``ipam_change``.
 - ``JUST_REMOVED``: its cluster network was removed since the previous plan. It stays until the next plan,
   because a user may be replacing that network.
 
@@ -67,17 +69,22 @@ class CopyPlanner:
         # ``network_mode`` is a container's ``--network``. Unless that is a name, it is an ID or its prefix.
         modes = {summary.host_config.network_mode for summary in containers}
         self.pinned = network_plan.pinned(copies, modes - {network.name for network in listed.values()})
-        copies = [  # only REPLACEABLE copies get pinned; as CURRENT, the plan keeps them
-            msgspec.structs.replace(copy, state=State.CURRENT) if copy.docker_id in self.pinned else copy
+        with_containers = networks_of(containers)
+        copies = [  # as CURRENT, the plan keeps them
+            msgspec.structs.replace(copy, state=State.CURRENT) if self._stays(copy, with_containers) else copy
             for copy in copies
         ]
         cluster = {network.name: network for network in self._networks.all() if channel.owns_name(network)}
         # A copy is spared while a container is about to start on it, but not a copy that is new in this pass:
         # Docker would give its first container an address that may be in use on another host.
         starting = self._starting(containers, listed).intersection(listed_before)
-        return network_plan.plan(
-            copies, cluster, networks_of(containers), self._records.removed_here, starting
-        )
+        return network_plan.plan(copies, cluster, with_containers, self._records.removed_here, starting)
+
+    def _stays(self, copy: Copy, with_containers: set[str]) -> bool:
+        if copy.docker_id in self.pinned:  # only REPLACEABLE copies get pinned
+            return True
+        is_stopped = copy.docker_id in with_containers and not self._networks.used(copy.network_id)
+        return copy.state is State.MAY_SWAP and not is_stopped
 
     def needs_replacement(self, record: NetworkRecord) -> bool:
         """Whether a copy is due for replacement, judged without asking the engine."""
@@ -95,17 +102,21 @@ class CopyPlanner:
         if is_newly_orphaned and channel.find(listed.name) is None:  # no other network has its name yet
             return Copy(record.ident, record.network_id, listed.name, State.JUST_REMOVED)
         state = self._state(record, listed.ip_ranges())
-        if network is not None and state is State.CURRENT and self._can_change_ipam(record, listed, network):
+        if (
+            network is not None
+            and state is State.CURRENT
+            and self._should_change_ipam(record, listed, network)
+        ):
             state = State.MAY_SWAP
         if network is None or state is not State.CURRENT:
             return Copy(record.ident, record.network_id, listed.name, state)
         state = State.CURRENT if listed.name == self._copies.name_of(network) else State.MISNAMED
         return Copy(record.ident, network.id, network.name, state)
 
-    def _can_change_ipam(self, record: NetworkRecord, listed: ListedNetwork, network: Network) -> bool:
+    def _should_change_ipam(self, record: NetworkRecord, listed: ListedNetwork, network: Network) -> bool:
         if record.own_ipam or keeps_dockers_ipam(listed, network):
             return False
-        return not self._networks.used(network.id)
+        return self._networks.channel.needs.is_needed_elsewhere(network)
 
     def _state(self, record: NetworkRecord, ip_ranges: Sequence[IPv4Network]) -> State:
         return network_plan.compare(

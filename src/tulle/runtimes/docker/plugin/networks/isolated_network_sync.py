@@ -8,9 +8,8 @@ Changes flow in both directions:
   replaces and removes copies.
 
 Copies are replaced mainly in the engine where a user has created the network. That copy has Docker's own IPAM
-driver, which gives the lowest free address to any container, so services would swap addresses when they
-restart. It is replaced before its first container, or else once none of its containers runs; ``id_keeping``
-has the exceptions. A new network that cannot keep Docker's subnet is replaced immediately.
+driver, and ``ipam_change`` waits for a moment to give it tulle's. A new network that cannot keep Docker's
+subnet is replaced immediately.
 
 tulle stores a *record* of each Docker network. Its ``ident`` is the Docker ID, its ``network_id`` links it to
 a cluster network, and ``own_ipam`` says that it has tulle's IPAM driver. Its scope is ISOLATED (a copy),
@@ -21,7 +20,7 @@ lost). Docker removes unused networks with ``prune``, and tulle restores those t
 import asyncio
 import logging
 from collections.abc import Callable, Iterator, Mapping, Sequence, Set
-from contextlib import ExitStack, nullcontext, suppress
+from contextlib import nullcontext, suppress
 from functools import partial
 
 import msgspec
@@ -36,10 +35,10 @@ from tulle.problems import Problem
 from tulle.runtimes.docker.client import DockerClient
 from tulle.runtimes.docker.plugin.addresses.ipam_driver import Ipam
 from tulle.runtimes.docker.plugin.networks.copy_planner import CopyPlanner
-from tulle.runtimes.docker.plugin.networks.creation_delay import CreationDelay
+from tulle.runtimes.docker.plugin.networks.creation_delay import delayed_containers
 from tulle.runtimes.docker.plugin.networks.engine_copies import EngineCopies
 from tulle.runtimes.docker.plugin.networks.engine_networks import ListedNetwork, networks_of
-from tulle.runtimes.docker.plugin.networks.id_keeping import keeps_dockers_ipam
+from tulle.runtimes.docker.plugin.networks.ipam_change import IpamChange
 from tulle.runtimes.docker.plugin.networks.network_lifecycle import NetworkLifecycle
 from tulle.runtimes.docker.plugin.networks.network_links import NetworkLinks
 from tulle.runtimes.docker.plugin.networks.network_merger import Disconnect, NetworkMerger
@@ -69,11 +68,6 @@ TIMEOUT = 10.0
 SYNC_TIMEOUT = 2.0
 """Seconds for which a user's creation waits for ``synchronize``. That may be creating a network of the same
 name, which in turn waits for the user's creation."""
-
-FIRST_CONTAINER_TIMEOUT = 1.0
-"""Seconds for which the change of a new network's IPAM driver waits for its first container. Only the
-creation of a container can be delayed. An ``inspect`` or ``connect`` that follows ``docker network create``
-would find no network during an immediate replacement."""
 
 
 class IsolatedNetworkSync(NetworkSync):
@@ -112,11 +106,8 @@ class IsolatedNetworkSync(NetworkSync):
         self._listed: Mapping[str, ListedNetwork] = {}
         """The networks of the engine when it was last synchronized."""
         self._subnet_shortage: list[Problem] = []
-        self._synchronizing = asyncio.Condition()
-        self._postponed: dict[str, bool] = {}
-        """The new networks that wait for their first container, by Docker ID. False: being removed."""
-        self._delay = CreationDelay()
-        self._is_stopping = False
+        self._synchronizing = asyncio.Lock()
+        self.ipam_change = IpamChange(engine, networks, records, self._synchronizing, self._replace_new)
         self._user_creations: set[str] = set()
         """The Docker IDs of the networks in ``follow_creation``."""
 
@@ -147,63 +138,35 @@ class IsolatedNetworkSync(NetworkSync):
         return record
 
     async def follow_creation(self, ident: str, resume_docker: Callable[[], None]) -> None:
-        """Publish the network that a user is creating, and replace it by a copy with tulle's IPAM driver.
+        """Publish the network that a user is creating, and replace it if that is necessary or harmless.
 
         ``resume_docker`` lets the driver respond to ``CreateNetwork``. Docker tells the network's name only
         after that, and its first container follows in a moment. So the slow steps come first:
 
         1. Read the engine's settings, request the cluster-wide creation lock, and wait for ``synchronize``.
-        2. Delay the creation of containers. Then resume Docker.
+        2. Delay containers. Then resume Docker.
         3. Read the network from the engine, and publish it.
-        4. Replace it, without listing the engine's networks or containers: immediately if it is unusable,
-           and otherwise see ``FIRST_CONTAINER_TIMEOUT``.
+        4. Replace it, without listing the engine's networks or containers: that would be delayed too.
         """
-        with ExitStack() as delay:
-            listed = await self._publish_new(ident, resume_docker, delay)
-            record = self._records.find(ident)
-            network = self.networks.channel.live.get(record.network_id) if record is not None else None
-            if network is None or keeps_dockers_ipam(listed, network):
-                return
-            self._postponed[ident] = True
-            await self._delay.wait_for_container(FIRST_CONTAINER_TIMEOUT)
-            async with self._synchronizing:
-                exists = self._postponed.pop(ident) and self._records.find(ident) is not None
-                self._synchronizing.notify_all()
-                if exists and ident not in self._records.joined and not self._is_stopping:
-                    await self._replace_new(listed, network)
-
-    async def wait_for_new_networks(self) -> None:
-        """Call this before listing containers in the background. Docker reads their images for that list,
-        which looks like a first container, and would start a replacement during the user's next command."""
-        if self._postponed:
-            async with self._synchronizing:
-                await self._synchronizing.wait_for(lambda: not self._postponed)
-
-    async def stop(self) -> None:
-        """Finish a replacement, which needs the driver. Leave the postponed ones to the next daemon."""
-        self._is_stopping = True
-        async with self._synchronizing:
-            pass
-
-    async def _publish_new(
-        self, ident: str, resume_docker: Callable[[], None], delay: ExitStack
-    ) -> ListedNetwork:
-        """Steps 1 to 3, and the immediate replacement. Containers are delayed until ``delay`` is closed."""
         self._user_creations.add(ident)
+        loop = asyncio.get_running_loop()
         try:
             engine_info = await self.publisher.read_engine_info(ident)
             await self.networks.creation_lock.request(ident)
-            timeout = asyncio.get_running_loop().call_later(SYNC_TIMEOUT, resume_docker)
+            timeout = loop.call_later(SYNC_TIMEOUT, resume_docker)
             async with self._synchronizing:
                 timeout.cancel()
-                delay.enter_context(self._delay.hold(engine_info))
-                resume_docker()
-                listed = await self.publisher.find(ident)
-                network = self.publisher.publish_listed(listed)
-                self.networks.creation_lock.release(ident)
-                if self.is_being_replaced(self._records.get(ident)):
-                    await self._replace_new(listed, network)
-                return listed
+                docker_waits = loop.time() < timeout.when()
+                stopped = await self.ipam_change.prepare(engine_info) if docker_waits else []
+                async with delayed_containers(engine_info) as is_delayed:
+                    resume_docker()
+                    listed = await self.publisher.find(ident)
+                    network = self.publisher.publish_listed(listed)
+                    self.networks.creation_lock.release(ident)
+                    is_due = docker_waits and is_delayed and self.ipam_change.is_due_now(listed, stopped)
+                    if is_due or self.is_being_replaced(self._records.get(ident)):
+                        await self._replace_new(listed, network)
+                self.ipam_change.follow(engine_info, [listed])
         finally:
             resume_docker()
             self.networks.creation_lock.release(ident)
@@ -246,8 +209,6 @@ class IsolatedNetworkSync(NetworkSync):
     async def removed(self, record: NetworkRecord) -> None:
         """A network was removed from this engine. Docker ignores the driver's errors (``deleteNetwork`` in
         moby 28's libnetwork/network.go), so they are only logged."""
-        if record.ident in self._postponed:
-            self._postponed[record.ident] = False
         if record.ident in self._copies.removing or self._is_leaving():
             return
         listed, creating = self._listed.get(record.ident), self._ipam.creating
@@ -276,8 +237,6 @@ class IsolatedNetworkSync(NetworkSync):
         if self._is_leaving():
             return False
         async with self._synchronizing:
-            # A list of containers would wait for a postponed replacement, which in turn needs this lock.
-            await self._synchronizing.wait_for(lambda: not self._postponed)
             # 1. Find out what each of the engine's networks is in the cluster.
             await self._restore_pruned_parts()
             listed_before = self._listed
@@ -294,10 +253,11 @@ class IsolatedNetworkSync(NetworkSync):
             # 4. Create, replace and remove copies. A network that has lost its name may then be unused.
             actions = await self._planner.plan(records, self._listed, listed_before)
             is_replacement = {Remove, Create} <= set(map(type, actions))
-            with self._delay.hold(self.publisher.engine_info) if is_replacement else nullcontext():
+            async with delayed_containers(self.publisher.engine_info) if is_replacement else nullcontext():
                 for action in actions:
                     should_retry |= await self._apply(action, records)
             should_retry |= self.lifecycle.remove_shadowed()
+            self.ipam_change.follow(self.publisher.engine_info, self._listed.values())
         self._subnet_shortage = await subnet_shortage(self._engine, self.networks.channel.subnets)
         return should_retry
 

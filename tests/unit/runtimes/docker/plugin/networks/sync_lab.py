@@ -101,6 +101,7 @@ class FakeEngine(DockerClient):
         self.created: list[str] = []
         self.labels: dict[str, str] = {}
         self.network_mode = ""
+        self.settings: dict[str, object] = {}
         self.address_pools: list[dict[str, object]] | None = None
         self.known: NetworkRecords
         self.ours: IsolatedNetworkSync
@@ -142,14 +143,14 @@ class FakeEngine(DockerClient):
         if ident == "prune":
             raise EngineRefused("", 409 if self.pruning else 400)
         if path == "/info":
-            return json.dumps({"DefaultAddressPools": self.address_pools}).encode()
+            return json.dumps({"DefaultAddressPools": self.address_pools, **self.settings}).encode()
         if path == "/containers/json":
             places = [("exited", {one[1:]: {"NetworkID": one}}) for one in self.stopped]
             places += [("created", {name: {}}) for name in self.created]
-            common = {"Id": "", "Labels": self.labels, "HostConfig": {"NetworkMode": self.network_mode}}
+            common = {"Labels": self.labels, "HostConfig": {"NetworkMode": self.network_mode}}
             summaries = [
-                {**common, "State": state, "NetworkSettings": {"Networks": networks}}
-                for state, networks in places
+                {**common, "Id": f"c{number}", "State": state, "NetworkSettings": {"Networks": networks}}
+                for number, (state, networks) in enumerate(places)
             ]
             return json.dumps(summaries).encode()
         if self.has_unique_names:

@@ -3,7 +3,6 @@
 import asyncio
 import errno
 import os
-from contextlib import ExitStack
 from pathlib import Path
 from unittest.mock import patch
 
@@ -12,7 +11,7 @@ import pytest
 from tulle.host.concurrency import failures
 from tulle.runtimes.docker.client import Info
 from tulle.runtimes.docker.plugin.networks import creation_delay
-from tulle.runtimes.docker.plugin.networks.creation_delay import CreationDelay
+from tulle.runtimes.docker.plugin.networks.creation_delay import delayed_containers
 
 
 @pytest.fixture
@@ -28,46 +27,46 @@ def open_without_waiting(path: Path) -> None:
 
 
 async def test_docker_waits_until_the_end(tmp_path: Path, image: Path) -> None:
-    with CreationDelay().hold(Info(docker_root_dir=str(tmp_path))), pytest.raises(BlockingIOError):
-        open_without_waiting(image)
-    open_without_waiting(image)
-
-
-async def test_concurrent_replacements_share_the_leases(tmp_path: Path, image: Path) -> None:
-    delay, engine = CreationDelay(), Info(docker_root_dir=str(tmp_path))
-    with ExitStack() as second:
-        with delay.hold(engine):
-            second.enter_context(delay.hold(engine))
+    async with delayed_containers(Info(docker_root_dir=str(tmp_path))) as is_complete:
+        assert is_complete
         with pytest.raises(BlockingIOError):
             open_without_waiting(image)
     open_without_waiting(image)
 
 
-async def test_a_waiting_container_is_noticed(tmp_path: Path, image: Path) -> None:
-    delay = CreationDelay()
-    with delay.hold(Info(docker_root_dir=str(tmp_path))):
-        waiting = asyncio.create_task(delay.wait_for_container(3600))
-        await asyncio.sleep(0.01)
-        assert not waiting.done()
-        reader = asyncio.create_task(asyncio.to_thread(image.read_bytes))
-        await asyncio.wait_for(waiting, 30)
-    assert await reader == b""
+async def test_an_image_that_docker_is_reading_is_leased_afterwards(tmp_path: Path, image: Path) -> None:
+    engine = Info(docker_root_dir=str(tmp_path))
+    with image.open() as reading:
+        async with delayed_containers(engine) as is_complete:
+            assert (is_complete, failures.problems()) == (False, [])
+        asyncio.get_running_loop().call_soon(reading.close)
+        async with delayed_containers(engine) as is_complete:
+            assert is_complete
+
+
+async def test_the_delay_is_incomplete_with_too_many_images_or_none(
+    tmp_path: Path, image: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(creation_delay, "file_limit", lambda: creation_delay.FILE_SHARE)
+    image.with_name("4567").touch()
+    for root in (tmp_path, tmp_path / "unknown"):
+        async with delayed_containers(Info(docker_root_dir=str(root))) as is_complete:
+            assert not is_complete
 
 
 async def test_the_delay_has_a_limit(tmp_path: Path, image: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(creation_delay, "MAX_DELAY", 0)
-    with CreationDelay().hold(Info(docker_root_dir=str(tmp_path))):
+    async with delayed_containers(Info(docker_root_dir=str(tmp_path))):
         await asyncio.sleep(0.01)
         open_without_waiting(image)
 
 
 async def test_a_file_system_without_leases_is_reported(tmp_path: Path, image: Path) -> None:
-    with (
-        patch("fcntl.fcntl", side_effect=OSError(errno.EINVAL, "invalid")),
-        CreationDelay().hold(Info(docker_root_dir=str(tmp_path))),
-    ):
-        assert "cannot be leased" in str(failures.problems())
-    with image.open(), CreationDelay().hold(Info(docker_root_dir=str(tmp_path))):  # Docker is reading it
+    with patch("fcntl.fcntl", side_effect=OSError(errno.EINVAL, "invalid")):
+        async with delayed_containers(Info(docker_root_dir=str(tmp_path))) as is_complete:
+            assert not is_complete
+            assert "cannot be leased" in str(failures.problems())
+    async with delayed_containers(Info(docker_root_dir=str(tmp_path))):
         assert failures.problems() == []
 
 
@@ -83,5 +82,6 @@ async def test_containerd_waits_too(tmp_path: Path, root: str, monkeypatch: pyte
         creation_delay.CONTAINERD_CONFIG.write_text(f'root = "{tmp_path / root}"')
     store = ["driver-type", "io.containerd.snapshotter.v1"]
     engine = Info(docker_root_dir=str(tmp_path / "docker"), driver_status=[store])
-    with CreationDelay().hold(engine), pytest.raises(BlockingIOError):
-        open_without_waiting(manifest)
+    async with delayed_containers(engine):
+        with pytest.raises(BlockingIOError):
+            open_without_waiting(manifest)

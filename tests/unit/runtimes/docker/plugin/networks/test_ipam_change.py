@@ -1,6 +1,8 @@
 """The engine that has created a network gets a copy with tulle's IPAM driver, and nothing else changes."""
 
 import asyncio
+from collections.abc import AsyncIterator
+from pathlib import Path
 from typing import Any, cast
 
 import msgspec
@@ -8,6 +10,7 @@ import pytest
 
 from runtimes.docker.plugin.networks.sync_lab import PROJECT, FakeEngine, Here, new_engine, use_elsewhere
 from testlib.problem_codes import provoked_alone
+from tulle.host.concurrency.waiting import wait_until
 from tulle.networks.host_advertisements import uses_network
 from tulle.problems import Code
 from tulle.runtimes.docker.plugin.networks import isolated_network_sync
@@ -15,12 +18,38 @@ from tulle.runtimes.docker.plugin.networks.copy_settings import creation_request
 from tulle.runtimes.docker.plugin.networks.engine_networks import ListedNetwork
 
 SUBNET = "172.18.0.0/16"
+IMAGE = "image/overlay2/imagedb/content/sha256/0123"
 
 
 @pytest.fixture
-def engine(monkeypatch: pytest.MonkeyPatch) -> FakeEngine:
-    monkeypatch.setattr(isolated_network_sync, "FIRST_CONTAINER_TIMEOUT", 0)
-    return new_engine()
+async def engine(tmp_path: Path) -> AsyncIterator[FakeEngine]:
+    """With one image, and its data root in ``tmp_path``."""
+    (tmp_path / "containers").mkdir()
+    (tmp_path / IMAGE).parent.mkdir(parents=True)
+    (tmp_path / IMAGE).touch()
+    made = new_engine()
+    made.settings = {"DockerRootDir": str(tmp_path), "ServerVersion": "28.0.0"}
+    yield made
+    await made.ours.ipam_change.stop()
+
+
+async def create(engine: FakeEngine, **settings: Any) -> str:
+    ident = engine.make("shop", SUBNET, **settings)
+    await engine.ours.follow_creation(ident, lambda: None)
+    return ident
+
+
+async def add_container(engine: FakeEngine, root: Path, network: str = "shop") -> Path:
+    """Returns the file that its start writes."""
+    directory = root / f"containers/c{len(engine.created)}"
+    directory.mkdir()
+    engine.created.append(network)
+    await asyncio.sleep(0.01)
+    return directory / "hostname"
+
+
+async def start(hostname: Path) -> None:
+    await asyncio.to_thread(hostname.write_text, "web")
 
 
 def ipam_drivers(engine: FakeEngine) -> list[str]:
@@ -42,67 +71,117 @@ def ipam(**config: str) -> dict[str, Any]:
     ],
 )
 async def test_a_new_network_keeps_its_subnet_and_its_creator(
-    engine: FakeEngine, settings: dict[str, Any], driver: str
+    engine: FakeEngine, tmp_path: Path, settings: dict[str, Any], driver: str
 ) -> None:
-    await engine.ours.follow_creation(engine.make("shop", SUBNET, **settings), lambda: None)
+    await create(engine, **settings)
+    await start(await add_container(engine, tmp_path))
     assert ipam_drivers(engine) == [driver]
     (network,) = engine.ours.networks.all()
     assert (network.subnet, network.engine) == (SUBNET, Here.own_name)
 
 
-async def test_a_new_network_stays_until_its_first_container(
-    engine: FakeEngine, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """``docker network connect`` may follow, which cannot be delayed."""
-    monkeypatch.setattr(isolated_network_sync, "FIRST_CONTAINER_TIMEOUT", 0.1)
-    ident, resumed = engine.make("shop", SUBNET), asyncio.Event()
-    creation = asyncio.create_task(engine.ours.follow_creation(ident, resumed.set))
-    await resumed.wait()
+async def test_a_new_network_stays_until_a_container_starts_on_it(engine: FakeEngine, tmp_path: Path) -> None:
+    ident = await create(engine)
+    use_elsewhere(engine, *engine.ours.networks.all())
+    await start(await add_container(engine, tmp_path, "bridge"))
+    containers = [await add_container(engine, tmp_path) for _ in range(2)]
+    await engine.synchronize()
+    assert list(engine.there) == [ident]
     assert ipam_drivers(engine) == ["default"]
-    engine.known.joined.add(ident)
-    await creation
-    assert ipam_drivers(engine) == ["default"]
+    await asyncio.gather(*map(start, containers))
+    assert ipam_drivers(engine) == ["tulle"]
 
 
-async def test_nothing_lists_containers_while_a_new_network_waits(
-    engine: FakeEngine, monkeypatch: pytest.MonkeyPatch
+@pytest.mark.parametrize("reason", ["mode", "second network", "other start", "old engine", "stopping"])
+async def test_a_new_network_stays_if_a_container_could_miss_it(
+    engine: FakeEngine, tmp_path: Path, reason: str
 ) -> None:
-    monkeypatch.setattr(isolated_network_sync, "FIRST_CONTAINER_TIMEOUT", 0.1)
-    for name, wait in (("shop", engine.synchronize), ("blog", engine.ours.wait_for_new_networks)):
-        ident, resumed = engine.make(name, f"172.{18 + len(engine.there)}.0.0/16"), asyncio.Event()
-        creation = asyncio.create_task(engine.ours.follow_creation(ident, resumed.set))
-        await resumed.wait()
-        await wait()
-        assert set(ipam_drivers(engine)) == {"tulle"}
-        await creation
-
-
-async def test_a_new_network_that_a_user_is_removing_is_not_replaced(
-    engine: FakeEngine, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """A second removal would wait for the user's, whose list of containers waits for the replacement."""
-    monkeypatch.setattr(isolated_network_sync, "FIRST_CONTAINER_TIMEOUT", 0.1)
-    ident, resumed = engine.make("shop", SUBNET), asyncio.Event()
-    creation = asyncio.create_task(engine.ours.follow_creation(ident, resumed.set))
-    await resumed.wait()
-    await engine.ours.removed(engine.known.get(ident))
-    await creation
+    if reason == "old engine":
+        engine.settings |= {"ServerVersion": "27.5.1", "Driver": "btrfs"}
+    ident = await create(engine)
+    hostname = await add_container(engine, tmp_path)
+    if reason == "mode":
+        engine.network_mode = ident
+    elif reason == "second network":
+        await add_container(engine, tmp_path, ident[:3])
+    elif reason == "other start":
+        engine.created.append("shop")  # which nothing delays
+    elif reason == "stopping":
+        await engine.ours.ipam_change.stop()
+    await start(hostname)
     assert ipam_drivers(engine) == ["default"]
 
 
-async def test_a_stopping_daemon_replaces_no_network(engine: FakeEngine) -> None:
-    await engine.ours.stop()
-    await engine.ours.follow_creation(engine.make("shop", SUBNET), lambda: None)
+@pytest.mark.parametrize(("is_mounted", "driver"), [(False, "tulle"), (True, "default")])
+async def test_before_docker_28_the_second_mount_of_a_container_is_its_start(
+    engine: FakeEngine, tmp_path: Path, is_mounted: bool, driver: str
+) -> None:
+    engine.settings |= {"ServerVersion": "27.5.1", "Driver": "overlay2"}
+    await create(engine)
+    lower, mount_id = tmp_path / "overlay2/ab/lower", tmp_path / "image/overlay2/layerdb/mounts/c0/mount-id"
+    for path in (lower, mount_id):
+        path.parent.mkdir(parents=True)
+        path.write_text("ab")
+    (tmp_path / "containers/c0").mkdir()
+    await asyncio.sleep(0.01)
+    await asyncio.to_thread(lower.read_text)
+    engine.created.append("shop")
+    assert await wait_until(lambda: engine.ours.ipam_change._starts.holds("c0"), 30, 0.01)
+    if is_mounted:
+        lower.with_name("merged").mkdir()
+    await asyncio.to_thread(lower.read_text)
+    assert ipam_drivers(engine) == [driver]
+
+
+async def test_composes_network_is_replaced_immediately(engine: FakeEngine) -> None:
+    await create(engine, Labels=PROJECT)
+    assert ipam_drivers(engine) == ["tulle"]
+
+
+async def test_composes_network_waits_if_a_creation_would_not(engine: FakeEngine, tmp_path: Path) -> None:
+    with (tmp_path / IMAGE).open():
+        await create(engine, Labels=PROJECT)
+    assert ipam_drivers(engine) == ["default"]
+
+
+async def test_composes_network_waits_if_docker_has_finished_it_early(
+    engine: FakeEngine, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(isolated_network_sync, "SYNC_TIMEOUT", 0)
+    await create(engine, Labels=PROJECT)
+    assert ipam_drivers(engine) == ["default"]
+
+
+async def test_composes_network_waits_for_the_start_of_an_existing_container(
+    engine: FakeEngine, tmp_path: Path
+) -> None:
+    engine.labels, hostname = PROJECT, await add_container(engine, tmp_path)
+    await start(hostname)
+    await create(engine, Labels=PROJECT)
+    assert ipam_drivers(engine) == ["default"]
+    await start(hostname)
+    assert ipam_drivers(engine) == ["tulle"]
+
+
+async def test_a_starting_engine_is_not_delayed(engine: FakeEngine, tmp_path: Path) -> None:
+    await create(engine)
+    hostname = await add_container(engine, tmp_path)
+    engine.ours.ipam_change.engine_exited()
+    await start(hostname)
     assert ipam_drivers(engine) == ["default"]
 
 
 async def test_an_existing_network_changes_when_none_of_its_containers_runs(engine: FakeEngine) -> None:
     here, ident = cast(Here, engine.ours.networks), engine.make("shop", SUBNET)
     network = await engine.ours.publish(ident)
+    engine.stopped, engine.network_mode = [ident], "shop"
+    await engine.synchronize()
+    assert ipam_drivers(engine) == ["default"], "no client outlives its services"
+    use_elsewhere(engine, network)
     here.in_use = {network.id}
     await engine.synchronize()
     assert ipam_drivers(engine) == ["default"]
-    here.in_use, engine.stopped, engine.network_mode = set(), [ident], ident
+    here.in_use, engine.network_mode = set(), ident
     await engine.synchronize()
     assert ipam_drivers(engine) == ["default"], "a container needs its ID"
     engine.network_mode = "shop"
@@ -110,17 +189,22 @@ async def test_an_existing_network_changes_when_none_of_its_containers_runs(engi
     assert (ipam_drivers(engine), here.all()) == (["tulle"], [network])
 
 
-@pytest.mark.parametrize(("by_api", "remedy"), [(False, "for 10 seconds"), (True, "fixed addresses")])
+@pytest.mark.parametrize(
+    ("by_api", "mode", "remedy"),
+    [(False, "shop", "for 10 seconds"), (False, "0shop", "this network's ID"), (True, "", "fixed addresses")],
+)
 async def test_dockers_allocator_is_reported_if_other_hosts_have_containers(
-    engine: FakeEngine, by_api: bool, remedy: str
+    engine: FakeEngine, by_api: bool, mode: str, remedy: str
 ) -> None:
     here, make = cast(Here, engine.ours.networks), engine.make_by_api if by_api else engine.make
+    engine.stopped, engine.network_mode = ["0shop"], mode
     network = await engine.ours.publish(make("shop", SUBNET))
     here.in_use = {network.id}
     here.channel.advertise("web", network, [uses_network(network)])
     await engine.synchronize()
     assert engine.problems() == []
     use_elsewhere(engine, network)
+    await engine.synchronize()
     assert remedy in provoked_alone(Code.ADDRESSES_UNSTABLE, engine.problems())
 
 

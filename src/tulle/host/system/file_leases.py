@@ -1,0 +1,29 @@
+"""File leases (see fcntl(2)), which make another process wait when it opens a file.
+
+A lease changes no file, and ends when its descriptor is closed, at the latest with this process.
+"""
+
+import fcntl
+import os
+import signal
+from pathlib import Path
+
+SIGNAL = signal.SIGURG
+"""Reports that a process has begun to wait. It is ignored by default, whereas SIGIO would be fatal."""
+
+
+def lease(path: Path, flags: int = 0) -> int:
+    """The descriptor that holds the lease. Raises OSError: BlockingIOError if the file is open elsewhere."""
+    descriptor = os.open(path, os.O_RDONLY | os.O_NONBLOCK | flags, 0o644)
+    try:
+        fcntl.fcntl(descriptor, fcntl.F_SETSIG, SIGNAL)
+        fcntl.fcntl(descriptor, fcntl.F_SETLEASE, fcntl.F_WRLCK)
+    except OSError:
+        os.close(descriptor)
+        raise
+    return descriptor
+
+
+def is_awaited(descriptor: int) -> bool:
+    """Whether another process has tried to open the file."""
+    return fcntl.fcntl(descriptor, fcntl.F_GETLEASE) != fcntl.F_WRLCK
