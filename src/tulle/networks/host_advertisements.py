@@ -33,7 +33,6 @@ class Topic(IntEnum):
     NETWORK_USE = auto()  # another host's networks with running containers, or its routes
     ROUTES = auto()  # another host's routes
     LEGACY_NAMES = auto()  # the result of ``legacy_networks``
-    PROJECTS = auto()  # the ``project_entries`` of a project that is also on this host
     ENGINE_ADDRESSES = auto()  # another host's addresses on the networks of ``set_engine_networks``
     IPV6 = auto()  # the results of ``has_ipv6``
 
@@ -75,7 +74,7 @@ def has_legacy_names(network_id: str) -> Fact:
 
 
 def project_has(project: str, entry: str) -> Fact:
-    """A Compose project has a container here, running or not: see ``names.projects``."""
+    """For hosts with 0.16: a Compose project has a container here (``core.containers.project_notes``)."""
     return Fact(note_numbers.for_project(project), f"{project} {entry}")
 
 
@@ -135,13 +134,8 @@ class HostAdvertisements(NoteChannel):
             self._changed_needs.add(note.key.peer)
         elif note.number == note_numbers.LEGACY_NAMES:
             self.changes[Topic.LEGACY_NAMES] += 1
-        elif self._is_about_local_project(note.number):
-            self.changes[Topic.PROJECTS] += 1
         elif self._is_about_engine_network(note.number):
             self.changes[Topic.ENGINE_ADDRESSES] += 1
-
-    def _is_about_local_project(self, number: int) -> bool:
-        return number in note_numbers.PROJECTS and number in self._contents
 
     def _is_about_engine_network(self, number: int) -> bool:
         return note_numbers.address_notes_containing(number) in self._engine_networks
@@ -228,23 +222,9 @@ class HostAdvertisements(NoteChannel):
         """The ids of the networks with ``has_legacy_names`` on other hosts."""
         return self._all_words_of_others(note_numbers.LEGACY_NAMES)
 
-    def project_entries(self, project: str) -> dict[PeerName, set[str]]:
-        """What each of the other known hosts says with ``project_has``."""
-        prefix = f"{project} "
-        return {
-            name: {entry.removeprefix(prefix) for entry in entries if entry.startswith(prefix)}
-            for name, entries in self._entries_of_others(note_numbers.for_project(project)).items()
-        }
-
     def _all_words_of_others(self, number: int) -> set[str]:
-        return {entry for entries in self._entries_of_others(number).values() for entry in entries}
-
-    def _entries_of_others(self, number: int) -> dict[PeerName, tuple[str, ...]]:
-        return {
-            name: notes[number].entries if number in notes else ()
-            for name, notes in self._notes.items()
-            if name != self._me
-        }
+        others = (notes for name, notes in self._notes.items() if name != self._me and number in notes)
+        return {entry for notes in others for entry in notes[number].entries}
 
     def has_ipv6(self, address: IPv4Address) -> bool:
         """Whether a container with this address also has the IPv6 address that follows from it."""

@@ -92,10 +92,6 @@ class ContainersChanged(msgspec.Struct, frozen=True):
     """The projects whose containers have changed."""
 
 
-class ProjectsChanged(msgspec.Struct, frozen=True):
-    """Another host has other names for a Compose project or Nomad job that is also on this host."""
-
-
 class ServicesChanged(msgspec.Struct, frozen=True):
     """Containers with names, or the settings of all hosts, may have changed."""
 
@@ -134,7 +130,6 @@ NodeEvent = (
     | ContainersChanged
     | NetworksChanged
     | NewPassword
-    | ProjectsChanged
     | ServicesChanged
     | RpcRequest
     | RefuseSenders

@@ -1,14 +1,9 @@
-"""Claims for published ports: their encoding as DNS names and settings. ``port_queue`` orders them.
+"""Requests for published ports, from labels and from settings. ``port_queue`` orders them.
 
-A container claims a port by a DNS name of its own: ``_443-8443._tcp.web`` forwards connections to TCP port
-443 of each host to its port 8443. So a claim follows the container like its other names: to every host, after
-a failed health check, and when it exits. Further labels in front give a range, affinity or one address:
-``_range-101._affinity._at-7f000001._443-…``. A ``PublishedPort`` setting claims a port for all containers
-with a name.
+A container's record has the ports of its label (``port_catalog``). A ``PublishedPort`` setting requests a
+port for all containers with a name.
 """
 
-import re
-from functools import lru_cache
 from ipaddress import ip_address
 from typing import NamedTuple
 
@@ -16,21 +11,17 @@ from tulle.errors import UserError
 from tulle.names.hostname import is_hostname
 from tulle.networks.zones import zone_of
 from tulle.resources.channel import ExtendedPort, PublishedPort
-from tulle.resources.port_forms import Port, check_range, parse_listen_address, parse_ports
+from tulle.resources.port_forms import Port, parse_ports
 
 WAITING = 1_000_000
 """The place of a container whose port belongs to another project. It keeps its connections, and gets no new
 ones."""
 _MAX_NAME_LENGTH = 100
 """Leaves room for the ports, a network and the domain."""
-_CLAIM_SYNTAX = re.compile(
-    r"(?:_range-(?P<size>\d{1,5})\.)?(?P<affinity>_affinity\.)?(?:_at-(?P<address>[0-9a-f]{8}|[0-9a-f]{32})\.)?"
-    r"_(?P<first>\d{1,5})-(?P<target>\d{1,5})(?:-(?P<place>\d{1,9}))?\._(?P<protocol>tcp|udp)\.(?P<name>.+)\Z"
-)
 
 
 class PortRequest(NamedTuple):
-    """A request that ``port`` should forward to the port ``target`` of some containers, from a DNS name or a
+    """A request that ``port`` should forward to the port ``target`` of some containers, from a label or a
     setting.
 
     ``name``: the containers' DNS name, without the domain. ``place``: its position in the port's queue; 0 is
@@ -51,33 +42,17 @@ def claims_for(label: str, name: str) -> list[PortRequest]:
 
 
 def claim_name(claim: PortRequest) -> str:
-    """The DNS name of a claim, without the domain."""
+    """The DNS name from which hosts with tulle 0.16 read a request, without the domain.
+
+    ``_443-8443._tcp.web`` forwards TCP port 443 to port 8443. A third number is the place. Further labels in
+    front give a range, affinity or one address: ``_range-101._affinity._at-7f000001._443-…``.
+    """
     place, name, port, target = claim
     options = [f"_range-{port.size}"] if port.size > 1 else []
     options += ["_affinity"] if port.affinity else []
     options += [f"_at-{ip_address(port.address).packed.hex()}"] if port.address else []
     numbers = f"{port.number}-{target}-{place}" if place else f"{port.number}-{target}"
     return ".".join([*options, f"_{numbers}", f"_{port.protocol}", name])
-
-
-@lru_cache(8192)  # all names are read again after each change
-def claim_of_name(dns_name: str, domain: str) -> PortRequest | None:
-    """Decode a claim's DNS name; None if the name publishes no port, or an invalid port."""
-    dns_name = dns_name.lower().rstrip(".")
-    inside = dns_name.removesuffix(f".{domain.lower().rstrip('.')}")
-    match = _CLAIM_SYNTAX.match(inside)
-    if match is None or inside == dns_name:
-        return None
-    first, target, size = int(match["first"]), int(match["target"]), int(match["size"] or 1)
-    address = str(ip_address(bytes.fromhex(match["address"]))) if match["address"] else ""
-    try:
-        check_range(first, target, size)
-        port = Port(
-            match["protocol"], first, size, address and parse_listen_address(address), bool(match["affinity"])
-        )
-    except UserError:
-        return None
-    return PortRequest(int(match["place"] or 0), match["name"], port, target)
 
 
 def port_of(setting: PublishedPort) -> Port:

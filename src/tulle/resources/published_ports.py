@@ -1,7 +1,7 @@
 """Computes which containers (backends) get the connections to each port that the cluster publishes.
 
-There is no separate registry of ports. The result follows from the claims (``port_claims``) in the gossiped
-DNS names and the cluster settings, so all hosts compute the same.
+There is no separate registry of ports. The result follows from the requests (``port_claims``) in the gossiped
+container records and the cluster settings, so all hosts compute the same.
 """
 
 from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
@@ -12,10 +12,10 @@ from itertools import chain
 from typing import NamedTuple
 
 from tulle.mesh.peername import PeerName
-from tulle.names.catalog import Catalog, Record, when_ready
-from tulle.names.directory import Directory
+from tulle.names.catalog import Catalog
 from tulle.resources.channel import PublishedPort
-from tulle.resources.port_claims import WAITING, PortRequest, claim_of_name, claim_of_setting
+from tulle.resources.port_catalog import Candidate, PortCatalog
+from tulle.resources.port_claims import WAITING, PortRequest, claim_of_setting
 from tulle.resources.port_forms import Port
 
 MAX_BACKENDS = 1000
@@ -51,128 +51,96 @@ def reachable_over(version: int, targets: frozenset[Backend]) -> frozenset[Backe
     return targets if version == 4 else frozenset(target for target in targets if not target.ipv4_only)
 
 
-class _NamedClaim(NamedTuple):
-    claim: PortRequest
-    dns_name: str  # of its backends, without the domain: the claim's own name, or a setting's ``name``
-
-
-_ByProject = Mapping[str, Sequence[Record]]
-"""The DNS records of one name, by Compose project."""
-_Claimants = Sequence[tuple[PortRequest, _ByProject]]
+_Requesters = tuple[PortRequest, Sequence[Candidate]]
+"""A request with the containers to which it applies."""
 _NO_PROJECT = ""
 
 
-def _claims(
-    domain: str, claim_names: Iterable[str], settings: Iterable[PublishedPort]
-) -> Iterator[_NamedClaim]:
-    for dns_name in sorted(set(map(when_ready, claim_names))):  # a name that is not ready keeps its place
-        if (claim := claim_of_name(dns_name, domain)) is not None:
-            yield _NamedClaim(claim, dns_name.removesuffix(f".{domain}"))
-    for claim in map(claim_of_setting, settings):
-        yield _NamedClaim(claim, claim.name)
+def _requests(
+    catalog: PortCatalog, ports: Iterable[Port], settings: Iterable[PublishedPort]
+) -> Iterator[_Requesters]:
+    """The requests of labels for these ports, and then those of the settings."""
+    for port in ports:
+        yield from sorted(catalog.requests(port).items())
+    named = cache(catalog.named)
+    for request in map(claim_of_setting, settings):
+        yield request, named(request.name)
 
 
 def services(
-    directory: Directory,
-    domain: str,
+    catalog: PortCatalog,
     zones: Mapping[str, bool],
-    claim_names: Iterable[str],
+    ports: Iterable[Port],
     settings: Iterable[PublishedPort],
     can_serve_remote_clients: Callable[[PeerName], bool],
 ) -> dict[Port, Service]:
-    """The backends of the ports that these ``claim_names`` (of ``Directory.services``) and settings claim.
+    """The backends that labels give to these ``ports``, and the backends of the settings.
     ``zones``: the DNS labels of the isolated networks, each with whether it is internal, and so serves none.
 
     Each container gets connections at one port: the port in its own label, or else in the first setting.
     ``can_serve_remote_clients``: whether the containers of a host can serve external clients that
     connect to other hosts.
     """
-    domain = domain.lower().rstrip(".")
-    queues: dict[Port, list[_NamedClaim]] = {}
-    for named in _claims(domain, claim_names, settings):
-        if named.claim.place != WAITING:
-            queues.setdefault(named.claim.port, []).append(named)
-
-    catalog = Catalog(directory)
-    project_of = cache(catalog.project_of)
-
-    @cache
-    def replicas(name: str) -> _ByProject:
-        """Containers that cannot serve still keep their project's place."""
-        by_project: dict[str, list[Record]] = {}
-        for record in catalog.named(f"{name}.{domain}."):
-            usable = by_project.setdefault(project_of(record.origin, record.container, record.address), [])
-            if can_serve_remote_clients(record.origin):
-                usable.append(record)
-        return by_project
-
-    return {port: _service(queue, replicas, catalog, zones) for port, queue in queues.items()}
+    queues: dict[Port, list[_Requesters]] = {}
+    for request, candidates in _requests(catalog, ports, settings):
+        if request.place != WAITING:
+            queues.setdefault(request.port, []).append((request, candidates))
+    names = Catalog(catalog.directory)
+    return {port: _service(queue, names, zones, can_serve_remote_clients) for port, queue in queues.items()}
 
 
 def _service(
-    queue: Sequence[_NamedClaim],
-    replicas: Callable[[str], _ByProject],
-    catalog: Catalog,
+    queue: Sequence[_Requesters],
+    names: Catalog,
     zones: Mapping[str, bool],
+    can_serve_remote_clients: Callable[[PeerName], bool],
 ) -> Service:
-    """The first name in a port's queue gets the port. Of its Compose projects, only the first serves it."""
-    winner, *waiting = dict.fromkeys(claim.name for claim, _ in sorted(queue))
-    claimants = [(claim, replicas(dns_name)) for claim, dns_name in queue if claim.name == winner]
-    projects = _projects_in_order(claimants)
+    """The first name in a port's queue gets the port. Of its Compose projects, only the first serves it.
+
+    Containers that cannot serve still keep their project's place.
+    """
+    requests = sorted(request for request, _ in queue)
+    winner, *waiting = dict.fromkeys(request.name for request in requests)
+    of_winner = [
+        (request, each) for request, candidates in queue if request.name == winner for each in candidates
+    ]
+    places = sorted({(request.place, each.project) for request, each in of_winner if each.project})
+    projects = tuple(dict.fromkeys(project for _, project in places))
     zone = _zone_in(winner, zones)
-    is_internal = zones.get(zone, False)
-    target_ports = {} if is_internal else _target_ports(claimants, (_NO_PROJECT, *projects[:1]))
-    serving = _serving_addresses(catalog, target_ports)
+    first = projects[0] if projects else None  # a container whose project is unknown may be in another
+    target_ports: dict[Candidate, int] = {}
+    for request, each in () if zones.get(zone) else of_winner:
+        if each.project in (_NO_PROJECT, first) and can_serve_remote_clients(each.origin):
+            target_ports.setdefault(each, request.target)
+    serving = _serving_addresses(names, target_ports)
     return Service(
         name=winner,
         targets=frozenset([_backend(address, port, zone) for address, port in serving[:MAX_BACKENDS]]),
         others=tuple(waiting),
         projects=projects if len(projects) > 1 else (),
         left_out=max(0, len(serving) - MAX_BACKENDS),
-        place=min(claim.place for claim, _ in queue),
+        place=requests[0].place,
     )
 
 
-def _projects_in_order(claimants: _Claimants) -> tuple[str, ...]:
-    """The Compose projects, by their place in the queue."""
-    places = [(claim.place, project) for claim, by_project in claimants for project in by_project]
-    return tuple(dict.fromkeys(project for _, project in sorted(places) if project != _NO_PROJECT))
-
-
-def _target_ports(claimants: _Claimants, projects: Sequence[str]) -> dict[Record, int]:
-    """The container port for each record of these projects. The first claim takes precedence."""
-    ports: dict[Record, int] = {}
-    for claim, by_project in claimants:
-        for project in projects:
-            for record in by_project.get(project, ()):
-                ports.setdefault(record, claim.target)
-    return ports
-
-
-def _serving_addresses(catalog: Catalog, target_ports: Mapping[Record, int]) -> list[tuple[int, int]]:
-    """The addresses that get new connections, sorted, each with the port of its first record."""
+def _serving_addresses(names: Catalog, target_ports: Mapping[Candidate, int]) -> list[tuple[int, int]]:
+    """The addresses that get new connections, sorted, each with the port of its first request."""
     by_address: dict[int, int] = {}
-    for record in catalog.serving(target_ports):
-        by_address.setdefault(record.address, target_ports[record])
+    for candidate in names.serving(target_ports):
+        by_address.setdefault(candidate.address, target_ports[candidate])
     return sorted(by_address.items())
 
 
 def running_backends(
-    directory: Directory,
-    domain: str,
-    zones: Container[str],
-    claim_names: Iterable[str],
-    settings: Iterable[PublishedPort],
+    catalog: PortCatalog, zones: Container[str], ports: Iterable[Port], settings: Iterable[PublishedPort]
 ) -> dict[Port, set[Backend]]:
     """All containers that may have open connections through each port, even if they get no new connections:
     they are unhealthy, stopping, or on a drained host."""
-    domain = domain.lower().rstrip(".")
-    addresses = cache(Catalog(directory).addresses)
     backends: dict[Port, set[Backend]] = {}
-    for claim, name in _claims(domain, claim_names, settings):
-        zone = _zone_in(claim.name, zones)
-        if found := [_backend(address, claim.target, zone) for address in addresses(f"{name}.{domain}.")]:
-            backends.setdefault(claim.port, set()).update(found)
+    for request, candidates in _requests(catalog, ports, settings):
+        zone = _zone_in(request.name, zones)
+        if found := [_backend(each.address, request.target, zone) for each in candidates]:
+            backends.setdefault(request.port, set()).update(found)
     return backends
 
 

@@ -90,11 +90,14 @@ class History:
         self._names.known_peers(self._present)
         self._names.absent.set_permanent(OTHERS)
         self._names.directory.has_ipv6 = self._with_ipv6.__contains__
+        self._of_shop = set[IPv4Address]()
+        self._names.directory.describe_by(lambda key: "shop" if key.ip in self._of_shop else "")
         for _ in range(30):
             self._add()
 
     def change(self) -> None:
         rare = self._prefer, self._toggle_ipv6, self._set_view, self._set_all_views, self._lose_host
+        rare += (self._toggle_project,)
         self._rng.choice([self._add, self._add, self._add, self._remove, self._remove, *rare])()
 
     def _some[T](self, values: tuple[T, ...]) -> frozenset[T]:
@@ -131,6 +134,11 @@ class History:
         self._with_ipv6 ^= {self._rng.choice(list(SUBNETS.values()))[self._rng.randint(1, 3)]}
         self._names.directory.ipv6_changed()
 
+    def _toggle_project(self) -> None:
+        address = self._rng.choice(list(SUBNETS.values()))[self._rng.randint(1, 3)]
+        self._of_shop ^= {address}
+        self._names.directory.container_changed(int(address))
+
     def _lose_host(self) -> None:
         self._present.discard(lost := self._rng.choice(OTHERS))
         self._names.peers_gone([lost], self._now)
@@ -147,7 +155,7 @@ class History:
             starting=rng.random() < 0.1,
             bridged=self._some(("db",)),
             links=tuple(sorted(self._some((("alias", "db"), ("web", "shop-web-1"))))),
-            project=Project.of(self._some(("web", "db", "@shop-web"))),
+            project=Project("shop", self._some(("web", "db"))),
         )
 
     def _set_view(self) -> None:

@@ -13,11 +13,12 @@ from tulle.datapath.probe_schedule import LONG_FAILURE
 from tulle.mesh.peername import PeerName
 from tulle.node.node import Node
 from tulle.resources.channel import PublishedPort
+from tulle.resources.port_catalog import PortCatalog
 from tulle.resources.published_ports import services
 from tulle.sim.operations import BlockTcp, Crash, Filter, Heal, Partition, Stall, Start, Weather
 from tulle.sim.paths import Quality
 from tulle.sim.promises import WAN_FAILOVER
-from tulle.sim.settings import DOMAIN, Settings, name_of
+from tulle.sim.settings import Settings, name_of
 from tulle.sim.world import World
 
 pytestmark = pytest.mark.slow
@@ -62,7 +63,8 @@ class Cluster:
         """The hosts to whose containers the observer sends new connections."""
         names = self.node().names
         assert names is not None
-        (service,) = services(names.directory, DOMAIN, {}, (), [WEB], lambda host: True).values()
+        catalog = PortCatalog.of(names, self.node().containers)
+        (service,) = services(catalog, {}, (), [WEB], lambda host: True).values()
         addresses = set(names.lookup("web"))
         assert {target.address for target in service.targets} == addresses
         return {key.origin for address in addresses for key in names.directory.at(int(address))}

@@ -6,13 +6,14 @@ from stress.histories.connectivity import Connectivity
 from stress.histories.deadlines import Deadlines
 from stress.histories.faults import SERVICE
 from tulle.resources.channel import PublishedPort
+from tulle.resources.port_catalog import PortCatalog
 from tulle.resources.published_ports import services
 from tulle.sim import promises
 from tulle.sim.daemon import Daemon
 from tulle.sim.dns_client import resolve
 from tulle.sim.isolation import answer_from_other_network
 from tulle.sim.promises import Promise
-from tulle.sim.settings import DOMAIN, WAN
+from tulle.sim.settings import WAN
 from tulle.sim.world import World
 
 Record = tuple[str, int]
@@ -126,5 +127,6 @@ class NameChecks:
 def _backends(daemon: Daemon) -> set[int]:
     """The addresses to which this host would forward a port that is published for ``SERVICE``."""
     setting = PublishedPort("tcp", 80, SERVICE, 80)
-    (service,) = services(daemon.names.directory, DOMAIN, {}, (), [setting], lambda _: True).values()
+    catalog = PortCatalog.of(daemon.names, daemon.node.containers)
+    (service,) = services(catalog, {}, (), [setting], lambda _: True).values()
     return {int(backend.address) for backend in service.targets}

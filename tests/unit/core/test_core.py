@@ -1,13 +1,11 @@
 """How ``Core`` calls the hooks of features."""
 
-from functools import partial
 from unittest.mock import MagicMock
 
 import pytest
 
 from tulle.core.core import Core
 from tulle.core.feature import Feature
-from tulle.node.node_events import ProjectsChanged
 
 
 @pytest.mark.parametrize(
@@ -32,14 +30,3 @@ def test_a_failing_feature_does_not_hide_a_change_from_the_others(
         getattr(Core, handler)(core, *arguments)
     last.assert_called_once()
     assert "second error" in caplog.text
-
-
-def test_other_names_of_a_project_concern_only_dns() -> None:
-    core = MagicMock()
-    core._update_dns_views = partial(Core._update_dns_views, core)
-    Core._subscribe_to_state(core)
-    handlers = dict(call.args for call in core.runner.subscribe.call_args_list)
-    handlers[ProjectsChanged](ProjectsChanged())
-    core.projects.networks_changed.assert_called_once()
-    core.dns_views.networks_changed.assert_called_once()
-    core._networks_changed.assert_not_called()

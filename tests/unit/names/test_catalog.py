@@ -26,6 +26,8 @@ from tulle.names.entry import Entry, Key
 from tulle.names.hostname import wire_form
 from tulle.names.visible import View, VisibleNames
 from tulle.resources.channel import PublishedPort
+from tulle.resources.containers.endpoint_index import EndpointIndex
+from tulle.resources.port_catalog import PortCatalog
 from tulle.resources.port_claims import claim_name, claims_for
 from tulle.resources.published_ports import services
 from tulle.resources.traefik import Labelled
@@ -88,7 +90,8 @@ def test_dns_published_ports_and_traefik_choose_the_same_replicas(
     catalog = Catalog(directory)
     assert len(catalog.named(WEB)) == len(replicas)
     assert {record.ip for record in catalog.serving(catalog.named(WEB))} == expected
-    (port,) = services(directory, DOMAIN, {}, (), [PublishedPort("tcp", 80, "web", 80)], bool).values()
+    ports = PortCatalog(directory, EndpointIndex(), DOMAIN)
+    (port,) = services(ports, {}, (), [PublishedPort("tcp", 80, "web", 80)], bool).values()
     assert {backend.address for backend in port.targets} == expected
     servers = served_configuration(told, catalog)["http"]["services"]["web"]["loadbalancer"]["servers"]
     assert {server["url"] for server in servers} == {f"http://{address}:80" for address in expected}

@@ -84,7 +84,7 @@ def test_other_networks_stay_hidden() -> None:
 
 
 def test_a_local_namesake_of_another_project_is_not_preferred() -> None:
-    view = View(ON_SHOP, project=Project.of({"cache", "@shop-cache"}))
+    view = View(ON_SHOP, project=Project("shop", frozenset({"cache"})))
     foreign = "cache.shop 10.1.0.1", "0123456789ab.shop 10.1.0.1"
     assert ask(with_remote_replicas(view, *foreign)[1], IN_SHOP, "nearest.cache") == REMOTE
     assert ask(with_names(view, *foreign)[1], IN_SHOP, "nearest.cache") is None

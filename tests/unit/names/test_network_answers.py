@@ -258,7 +258,7 @@ def test_names_created_while_the_daemon_was_down_are_neither_replaced_nor_denied
 
 
 def test_a_local_name_that_cannot_replace_a_new_service_does_not_wait_for_the_sync() -> None:
-    view = View(OWN_AND_OTHER, project=Project.of({"@shop-mail"}))
+    view = View(OWN_AND_OTHER, project=Project("shop"))
     own = "mail 10.32.0.1", "shop-mail-1 10.32.0.1"
     others = (
         "db.blog 10.2.0.1",
@@ -267,7 +267,8 @@ def test_a_local_name_that_cannot_replace_a_new_service_does_not_wait_for_the_sy
         "blog 10.32.0.2",
         "a.b.blog 10.2.0.1",
     )
-    _, made = restarted(view, [], *own, *others)
+    server, made = restarted(view, [], *own, *others)
+    server.directory.describe_by(lambda key: "shop" if str(key.ip) == "10.32.0.1" else "")
     for name in ("mail", "tasks.mail", "shop-mail-1", "db.blog", "site.tulle.tulle.internal", "0123456789ab"):
         assert not waits(made, name), name
         assert ask(made, IN_SHOP, name), name

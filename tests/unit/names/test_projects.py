@@ -1,15 +1,49 @@
+"""A container's record, not its name, tells its project."""
+
+from ipaddress import IPv4Address
+
 import pytest
+from msgspec import structs
 
-from tulle.names.hostname import is_hostname
-from tulle.names.projects import Project, entries_for
+from testlib.known_containers import KnownContainers, running
+from tulle.mesh.peername import PeerName
+from tulle.names.projects import Project
+from tulle.resources.containers.record import ContainerRecord
 
-CONTAINER_ID = "0123456789ab" + "c" * 52
+SHOP, ADDRESS = Project("shop", frozenset({"db"})), int(IPv4Address("10.32.0.1"))
 
 
-@pytest.mark.parametrize("length", [63, 64])
-@pytest.mark.parametrize("suffix", ["-web-1", "-web-run-ba9876543210"])
-def test_a_container_is_in_its_project_even_if_its_name_is_too_long_for_dns(suffix: str, length: int) -> None:
-    name = suffix.rjust(length, "p")
-    project = Project.of(entries_for(name.removesuffix(suffix), "web", [], name, CONTAINER_ID))
-    records = (f"{label}.proxy.tulle.internal." for label in (name, "web", CONTAINER_ID[:12]))
-    assert project.includes(filter(is_hostname, records))
+def container(project: str, *names: str, holder: str = "docker:1") -> ContainerRecord:
+    record = running("db", "10.32.0.1", project=project)
+    endpoint = structs.replace(record.endpoints[0], names=("db", *names), holder=holder)
+    return structs.replace(record, endpoints=(endpoint,))
+
+
+@pytest.mark.parametrize(
+    ("project", "name"), [("shop", "postgres"), ("blog", "shop-db-1"), ("", "shop-db-1")]
+)
+def test_the_record_decides(project: str, name: str) -> None:
+    directory = KnownContainers(container(project, name, "0123456789ab")).directory
+    assert SHOP.includes(directory, ADDRESS) == (project == "shop") != SHOP.excludes(directory, ADDRESS)
+    assert not Project().includes(directory, ADDRESS)
+
+
+def test_a_name_that_a_user_has_chosen_applies_to_all_projects() -> None:
+    assert not SHOP.excludes(KnownContainers(container("blog")).directory, ADDRESS)
+
+
+@pytest.mark.parametrize(("holder", "host"), [("docker:2", 1), ("docker:1", 2)])
+def test_a_new_container_does_not_inherit_the_project_of_an_outdated_record(holder: str, host: int) -> None:
+    known = KnownContainers(container("shop", "0123456789ab"))
+    known.withdraw_names("10.32.0.1")
+    known.add_names(structs.replace(container("blog", "ba9876543210", holder=holder), host=PeerName(host)))
+    assert SHOP.excludes(known.directory, ADDRESS)
+
+
+def test_a_record_that_arrives_after_the_names_is_a_change_of_these_names() -> None:
+    known, record = KnownContainers(), container("shop", "0123456789ab")
+    known.add_names(record)
+    changes, generation = known.directory.subscribe(), known.directory.generation
+    known.endpoints.replace(None, record)
+    assert changes == set(known.directory.at(ADDRESS))
+    assert known.directory.generation > generation

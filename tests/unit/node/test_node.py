@@ -18,7 +18,7 @@ from tulle.mesh.outages import NOTICE
 from tulle.mesh.peername import PeerName
 from tulle.networks.host_advertisements import project_has
 from tulle.node.host_states import HostStates
-from tulle.node.node_events import Frame, NetworksChanged, ProjectsChanged, UseWireguard
+from tulle.node.node_events import Frame, NetworksChanged, UseWireguard
 
 FOO = IPv4Address("10.40.0.77")
 
@@ -67,7 +67,6 @@ def test_a_container_of_a_project_does_not_make_its_other_hosts_reconcile_all_ne
         world.pass_time(1)
     events = [call.args[1] for call in execute.call_args_list if call.args[0] is one]
     assert NetworksChanged() not in events
-    assert ProjectsChanged() in events
 
 
 def test_a_vote_that_cannot_be_stored_is_not_sent() -> None:

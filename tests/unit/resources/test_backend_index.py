@@ -4,25 +4,17 @@ import random
 
 import pytest
 
+from testlib.known_containers import KnownContainers, keys_of, ports_of, running
 from tulle.mesh.peername import PeerName
-from tulle.names.catalog import Kind, encode_name
-from tulle.names.directory import Directory
-from tulle.names.entry import Entry, Key
-from tulle.names.hostname import UNHEALTHY
+from tulle.names.entry import Entry
+from tulle.names.readiness import Reason
 from tulle.resources.backend_index import BackendIndex
 from tulle.resources.channel import PublishedPort
+from tulle.resources.containers.record import ContainerRecord
 from tulle.resources.port_forms import Port
 from tulle.resources.published_ports import running_backends, services
 
-DOMAIN = "tulle.internal."
 HOSTS = [PeerName(number) for number in (1, 2, 3)]
-NAMES = "Web", "web.shop", "_80-80._tcp.web", "_80-81-1._tcp.api", "_range-9._90-90._udp.web.shop"
-KEYS = [
-    Key(f"{state}{name}.{DOMAIN}", host, "container", 1000 + host)
-    for state in ("", f"{UNHEALTHY}.")
-    for name in NAMES
-    for host in HOSTS
-] + [Key(encode_name(f"p{host}.{DOMAIN}", Kind.PROJECT), host, "container", 1000 + host) for host in HOSTS]
 SETTINGS = [
     PublishedPort("tcp", 80, "web", 82),
     PublishedPort("tcp", 443, "WEB", 80),
@@ -30,17 +22,28 @@ SETTINGS = [
 ]
 
 
+def random_record(rng: random.Random, host: PeerName) -> ContainerRecord:
+    label = rng.choice(["", "80", "80:81", "80 90-98/udp"])
+    return running(
+        rng.choice(["Web", "web.shop", "api"]),
+        f"10.32.0.{rng.randrange(1, 4)}",
+        ports_of(label, rng.randrange(2)) if label else (),
+        host,
+        project=rng.choice(["", "shop", "blog"]),
+        not_ready=rng.choice([None, None, Reason.HEALTH_CHECK]),
+    )
+
+
 @pytest.mark.parametrize("seed", range(5))
 def test_random_changes(seed: int) -> None:
-    rng, directory = random.Random(seed), Directory(DOMAIN)
-    directory.add(Entry(KEYS[6], 0, 0))
-    index, zones, settings, able = BackendIndex(directory, DOMAIN), {}, [], HOSTS
+    """Records and names arrive and go independently."""
+    rng, known = random.Random(seed), KnownContainers()
+    records = {host: random_record(rng, host) for host in HOSTS}
+    for record in records.values():
+        known.add(record)
+    directory, index, zones, settings, able = known.directory, BackendIndex(known.catalog), {}, [], HOSTS
     for _ in range(150):
-        for key in rng.sample(KEYS, rng.randrange(3)):
-            directory.discard(key)
-            if rng.random() < 0.3:
-                directory.add(Entry(key, 0, 0))
-        some_hosts = rng.sample(HOSTS, rng.randrange(4))
+        host, some_hosts = rng.choice(HOSTS), rng.sample(HOSTS, rng.randrange(4))
         match rng.randrange(20):
             case 0:
                 directory.set_failed(frozenset(some_hosts))
@@ -52,23 +55,26 @@ def test_random_changes(seed: int) -> None:
                 zones = rng.choice([{}, {"shop": False}, {"shop": True}])
             case 4 | 5:
                 settings = [setting for setting in SETTINGS if rng.random() < 0.6]
+            case 6 | 7 | 8 | 9:
+                old, records[host] = records[host], random_record(rng, host)
+                known.endpoints.replace(old, records[host])
+            case 10 | 11 | 12:
+                known.withdraw_names(f"10.32.0.{rng.randrange(1, 4)}")
+            case _:
+                directory.add(Entry(rng.choice(keys_of(records[host])), 0, 0))
         before = {*index.services.items()}
         changed = index.refresh(zones, settings, able.__contains__)
-        arguments = directory, DOMAIN, zones, directory.services, settings
+        arguments = known.catalog, zones, known.catalog.ports, settings
         assert index.services == services(*arguments, able.__contains__)
         assert index.running == running_backends(*arguments)
         assert changed >= {port for port, _ in before ^ {*index.services.items()}}
 
 
-def test_only_the_ports_of_a_changed_name_are_computed(monkeypatch: pytest.MonkeyPatch) -> None:
-    directory = Directory(DOMAIN)
-    for number in range(1, 50):
-        directory.add(Entry(Key(f"_{number}-80._tcp.web{number}.{DOMAIN}", HOSTS[0], "old", number), 0, 0))
-    index, looked_up = BackendIndex(directory, DOMAIN), []
+def test_only_the_ports_of_a_changed_container_are_computed(monkeypatch: pytest.MonkeyPatch) -> None:
+    known = KnownContainers(*(running(f"web{n}", f"10.32.0.{n}", ports_of(f"{n}:80")) for n in range(1, 50)))
+    index, looked_up = BackendIndex(known.catalog), []
     index.refresh({}, [], HOSTS.__contains__)
-    named = directory.named
-    monkeypatch.setattr(directory, "named", lambda name: looked_up.append(name) or named(name))
-    directory.add(Entry(Key(f"_7-80._tcp.web7.{DOMAIN}", HOSTS[1], "new", 100), 0, 0))
-    assert index.refresh({}, [], HOSTS.__contains__) == {Port("tcp", 7)}
-    assert looked_up
-    assert all(b"web7" in name for name in looked_up)
+    requests = known.catalog.requests
+    monkeypatch.setattr(known.catalog, "requests", lambda port: looked_up.append(port) or requests(port))
+    known.add(running("web7", "10.32.0.100", ports_of("7:80"), HOSTS[1]))
+    assert index.refresh({}, [], HOSTS.__contains__) == {Port("tcp", 7)} == set(looked_up)

@@ -9,7 +9,7 @@ container's lock. An address is released only when no interface has it.
 - Steps of reconciling: ``default_gateway``, ``port_mappings``, ``files``, ``renumbering``.
 - Restarts of the daemon and of containers: ``takeover``, ``resuming``.
 - What is known about containers: ``inventory``, ``records`` (for all hosts), ``project_names``,
-  ``bridged_services``, ``gwbridge_addresses``, ``listening``.
+  ``project_notes``, ``bridged_services``, ``gwbridge_addresses``, ``listening``.
 """
 
 from tulle.core.containers.attach import Containers

@@ -29,9 +29,17 @@ Complete = Callable[[ContainerInfo, ContainerRecord], ContainerRecord]
 
 
 class ContainerRecords:
-    """``complete`` lets the features fill in the record of a running Docker or Podman container."""
+    """``complete`` lets the features fill in the record of a running Docker or Podman container.
+    ``uses_tulle`` tells whether a container will be on a tulle network when it runs."""
 
-    def __init__(self, runner: NodeRunner, containers: Containers, complete: Complete) -> None:
+    def __init__(
+        self,
+        runner: NodeRunner,
+        containers: Containers,
+        complete: Complete,
+        uses_tulle: Callable[[ContainerInfo], bool],
+    ) -> None:
+        self._uses_tulle = uses_tulle
         self._runner, self._containers, self._complete = runner, containers, complete
         self._inventory, self._channel = containers.inventory, runner.node.containers
         self._me = runner.node.mesh.self_name
@@ -45,7 +53,8 @@ class ContainerRecords:
     def start(self) -> None:
         """All endpoints of the previous daemon are known."""
         self._is_started = True
-        recorded = {record.id for record in self._channel.of_host(self._me)}
+        recorded = {record.id for record in self._channel.of_host(self._me, with_created=True)}
+        recorded.update(container.id for container in self._inventory if container.labels.project)
         for container_id in recorded.union(map(self._id_of, self._containers.endpoints)):
             self.refresh(container_id)
 
@@ -75,11 +84,12 @@ class ContainerRecords:
         if record.endpoints and container.runs:
             record = self._complete(container, record)
             self._store(container_id, record)
-            if record.is_second_copy:
-                self._channel.save_now()  # only the record has its names now
             veths = (endpoint.veth for endpoint in self._inventory.endpoints_of(container))
             write_names(self._runner, record, next(veths, ""))
-        elif old is not None:
+        elif old is None or old.state is State.CREATED:
+            created = structs.replace(record, state=State.CREATED, not_ready=None, endpoints=())
+            self._store(container_id, created if record.project and self._uses_tulle(container) else None)
+        else:
             was_disconnected = self._was_disconnected(container, old)
             self._store(container_id, None if was_disconnected else _stopped(container, record, old))
 
@@ -93,17 +103,20 @@ class ContainerRecords:
 
     def _store(self, container_id: str, record: ContainerRecord | None) -> None:
         """None removes the record."""
-        work = "record", container_id
+        work, generation = ("record", container_id), self._channel.generation
         try:
             if record is None:
                 self._channel.remove(container_id)
             else:
                 self._channel.put(record)
         except UserError as error:
-            effect = f"other hosts do not list the container {record.name if record else container_id}"
+            name = record.name if record else container_id
+            effect = f"other hosts do not list the container {name}, and it has no published ports or project"
             failures.report(work, Code.LIMIT_REACHED, effect, error)
         else:
             failures.resolved(work)
+        if record is not None and self._channel.generation != generation and _decides_traffic(record):
+            self._channel.save_now()
         self._runner.pump_soon()
 
     def _id_of(self, endpoint: Endpoint) -> str:
@@ -121,6 +134,7 @@ class ContainerRecords:
             runtime=container.runtime.value,
             project=labels.project,
             service=labels.service,
+            aliases=container.aliases if labels.project else None,
             directory=labels.directory,
             is_one_off=labels.one_off,
             not_ready=container.not_ready,
@@ -134,11 +148,13 @@ class ContainerRecords:
         """The record of a container that neither Docker nor Podman knows; None if it is not connected."""
         if not (endpoints := self._containers.endpoints.of(container_id)):
             return None
-        projects = (attachment.project for attachment in self._containers.attachments.of(container_id))
+        of_job = next((each for each in self._containers.attachments.of(container_id) if each.project), None)
         return ContainerRecord(
             id=container_id,
             name=endpoints[0].container.shown,
-            project=next(projects, ""),
+            project=of_job.project if of_job else "",
+            service=of_job.names[0] if of_job else "",
+            aliases=() if of_job else None,
             endpoints=tuple(part for endpoint in endpoints for part in self._endpoint(endpoint)),
         )
 
@@ -190,10 +206,21 @@ class ContainerRecords:
     def _forget_removed(self) -> float | None:
         """Remove the records of containers that were removed while no daemon ran, once their runtime has
         listed the others."""
-        missing = [record for record in self._channel.of_host(self._me) if not self._inventory.get(record.id)]
+        missing = [
+            record
+            for record in self._channel.of_host(self._me, with_created=True)
+            if not self._inventory.get(record.id)
+        ]
         for record in missing:
             self.refresh(record.id)
         return RETRY_DELAY if any(record.runtime in self._inventory.unlisted for record in missing) else None
+
+
+def _decides_traffic(record: ContainerRecord) -> bool:
+    """Whether a record must reach the disk with the container's names. After a crash, this host would
+    otherwise withdraw the record until the runtime responds. Only the record has a second copy's names."""
+    has_ports = any(endpoint.ports for endpoint in record.endpoints)
+    return record.runs and (bool(record.project) or has_ports or record.is_second_copy)
 
 
 def _stopped(container: ContainerInfo, record: ContainerRecord, old: ContainerRecord) -> ContainerRecord:

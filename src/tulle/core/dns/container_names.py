@@ -23,8 +23,8 @@ log = logging.getLogger(__name__)
 
 _EFFECTS = {
     Kind.IDENTITY: "allow rules do not know {} by all its names",
-    Kind.PUBLISHED_PORT: "the container {} does not publish all its ports",
-    Kind.PROJECT: "the published ports of {} may mix it with other projects",
+    Kind.PUBLISHED_PORT: "hosts with tulle 0.16 do not publish all ports of {}",
+    Kind.PROJECT: "hosts with tulle 0.16 may mix the published ports of {} with other projects",
 }
 """What it means to the user if a DNS record is invalid, by its kind."""
 

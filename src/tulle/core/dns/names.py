@@ -22,7 +22,7 @@ from tulle.node.records import saved_values
 from tulle.problems import Code
 from tulle.resources.channel import PublishedPort
 from tulle.resources.containers.dns_records import DnsRecord
-from tulle.resources.port_claims import claim_of_name, name_of
+from tulle.resources.port_claims import name_of
 
 _WORK, _GIVE_NAME = "default name", "rename it, or give it a name with `tulle dns add`"
 """The key in ``failures``, and the remedy, for a container that gets no DNS name."""
@@ -198,11 +198,17 @@ class Names:
 
     def published_ports(self, container: str) -> set[tuple[str, int]]:
         """The ports of a container to which published ports forward, each with "tcp" or "udp"."""
-        names = {name.lower() for name, _ in self.records_of(container)}
-        claims = filter(None, (claim_of_name(name, self.domain) for name in names))
-        return {(claim.port.protocol, claim.target) for claim in claims} | {
+        node, records = self._runner.node, self.records_of(container)
+        names = {name.lower() for name, _ in records}
+        return {
+            (port.protocol, backend.target)
+            for address in {int(address) for _, address in records}
+            for endpoint in node.containers.endpoints.at(address)
+            if (endpoint.origin, endpoint.holder) == (node.hosts.me, container)
+            for port, backend in endpoint.ports.items()
+        } | {
             (setting.protocol, setting.target)
-            for setting in self._runner.node.settings.of_kind(PublishedPort)
+            for setting in node.settings.of_kind(PublishedPort)
             if f"{name_of(setting)}.{self.domain}" in names
         }
 

@@ -43,7 +43,6 @@ from tulle.node.node_events import (
     NetworksChanged,
     NewPassword,
     NodeEvent,
-    ProjectsChanged,
     RefuseSenders,
     RunSleeveCommand,
     ServicesChanged,
@@ -65,7 +64,6 @@ Announced = TypeVar(
     IsClone,
     NetworksChanged,
     NewPassword,
-    ProjectsChanged,
     ServicesChanged,
     RpcRequest,
 )

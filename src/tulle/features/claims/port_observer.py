@@ -6,6 +6,7 @@ from tulle.resources.channel import PublishedPort
 from tulle.resources.containers.port_owners import port_in, requested_ports
 from tulle.resources.containers.port_plan import PortUse
 from tulle.resources.containers.record import Claim, ClaimKind
+from tulle.resources.port_catalog import PortCatalog
 from tulle.resources.port_forms import Port
 from tulle.resources.port_queue import InQueue, queue_of
 
@@ -65,4 +66,6 @@ class PortObserver:
     def _queue(self, port: Port) -> list[InQueue] | None:
         if (names := self._node.names) is None or names.is_learning:
             return None
-        return queue_of(port, names.directory, names.domain, self._node.settings.of_kind(PublishedPort))
+        return queue_of(
+            port, PortCatalog.of(names, self._node.containers), self._node.settings.of_kind(PublishedPort)
+        )

@@ -12,13 +12,11 @@ _HOST_NETWORK = "host"
 
 def split_projects(inventory: Inventory, node: Node) -> Iterator[Problem]:
     """This is no warning, because many such services never connect to the others by address."""
-    if node.networks is None:
-        return
     for container in inventory.active():
         if _HOST_NETWORK not in container.networks or not (project := container.labels.project):
             continue
-        advertised = node.networks.hosts.project_entries(project)
-        if hosts := sorted(node.hosts[peer].display_name for peer, entries in advertised.items() if entries):
+        peers = {record.host for record in node.containers.of_project(project, with_created=True)}
+        if hosts := sorted(node.hosts[peer].display_name for peer in peers - {node.hosts.me}):
             yield Problem(
                 Code.HOST_NETWORK_LIMITED,
                 f"{container.shown} has network_mode: host, so it cannot reach the containers that its"

@@ -1,13 +1,14 @@
-"""The label ``tulle.publish``: puts its ports into the container's record. They become *claims*, the DNS
-names that make the container a backend of a published port on all hosts (``resources.port_claims``).
+"""The label ``tulle.publish``: puts its ports into the container's record. That makes the container a
+backend of these ports on all hosts (``resources.port_catalog``).
 
-Services that claim the same port queue for it, and each claim's name includes its *place* in that queue. It
-also includes the network, so replicas share a port only if they publish it on the same network. A container
-on several networks must therefore choose the network that its replicas use (``_with_replicas``).
+Services that request the same port queue for it, and the record has each request's *place* in that queue. A
+request includes the network, so replicas share a port only if they publish it on the same network. A
+container on several networks must therefore choose the network that its replicas use (``_with_replicas``).
 """
 
 import logging
 from collections.abc import Sequence
+from ipaddress import IPv4Address
 
 from msgspec import structs
 
@@ -16,12 +17,13 @@ from tulle.core.containers.inventory import ContainerInfo, Runtime
 from tulle.core.dns.views import belongs_to
 from tulle.features.published_ports.desired_backend import DesiredBackend, desired_backend
 from tulle.features.published_ports.port_status import OpenPorts
-from tulle.names.catalog import Record
 from tulle.networks.endpoints import Endpoint
-from tulle.resources.channel import PublishedPort, SettingsChannel
+from tulle.node.node import Node
+from tulle.resources.channel import PublishedPort
 from tulle.resources.containers.dns_records import project_label, relative_name
 from tulle.resources.containers.record import BackendPort, ContainerRecord
-from tulle.resources.port_claims import PortRequest, claim_name
+from tulle.resources.port_catalog import PortCatalog
+from tulle.resources.port_claims import PortRequest
 from tulle.resources.port_forms import LABEL
 from tulle.resources.port_queue import queued
 from tulle.resources.unapplied import Unapplied, label_of
@@ -30,9 +32,9 @@ log = logging.getLogger(__name__)
 
 
 class PublishLabels:
-    def __init__(self, containers: Containers, settings: SettingsChannel, open_ports: OpenPorts) -> None:
+    def __init__(self, containers: Containers, node: Node, open_ports: OpenPorts) -> None:
         self._containers, self._inventory, self._names = containers, containers.inventory, containers.names
-        self._settings, self._open_ports = settings, open_ports
+        self._node, self._open_ports = node, open_ports
         self._logged: dict[str, Sequence[Unapplied]] = {}  # the last warnings, by container id
         self._chosen: dict[str, Endpoint] = {}  # which one gets the clients, if a container has several
 
@@ -102,7 +104,7 @@ class PublishLabels:
         for endpoint in endpoints:
             its_claim = self._queued(container, claim, endpoint)
             can_serve = not endpoint.network.internal and self._containers.name_holder(endpoint)
-            if can_serve and self._records(its_claim):
+            if can_serve and self._addresses_with(its_claim):
                 rank = its_claim.place, _is_outside_project(container, endpoint), its_claim.name
                 ranks.setdefault(rank, endpoint)
         return ranks[min(ranks)] if ranks else None
@@ -115,19 +117,25 @@ class PublishLabels:
             _is_outside_project(container, old)
             and not _is_outside_project(container, new)
             and bool(self._containers.name_holder(new))
-            and all(record.ip in old.ips for record in self._records(self._queued(container, claim, old)))
+            and self._addresses_with(self._queued(container, claim, old)).issubset(old.ips)
         )
 
     def _queued(self, container: ContainerInfo, claim: PortRequest, endpoint: Endpoint) -> PortRequest:
         """One of the label's claims on an endpoint's network, with its place in the queue."""
-        nameserver, project = self._names.nameserver, project_label(container.labels.project)
-        name = relative_name(self._containers.full_name(claim.name, endpoint), nameserver.domain)
-        settings = self._settings.of_kind(PublishedPort)
-        return queued(claim._replace(name=name), nameserver.directory, nameserver.domain, settings, project)
+        name = relative_name(self._containers.full_name(claim.name, endpoint), self._names.domain)
+        settings, project = (
+            self._node.settings.of_kind(PublishedPort),
+            project_label(container.labels.project),
+        )
+        return queued(claim._replace(name=name), self._catalog, settings, project)
 
-    def _records(self, claim: PortRequest) -> list[Record]:
-        """The DNS records of the containers that have exactly this claim."""
-        return self._names.nameserver.catalog.named(f"{claim_name(claim)}.{self._names.domain}")
+    def _addresses_with(self, claim: PortRequest) -> set[IPv4Address]:
+        """The addresses of the containers that have exactly this claim."""
+        return {IPv4Address(each.address) for each in self._catalog.requests(claim.port).get(claim, ())}
+
+    @property
+    def _catalog(self) -> PortCatalog:
+        return PortCatalog.of(self._names.nameserver, self._node.containers)
 
     def forget(self, container_id: str) -> None:
         self._logged.pop(container_id, None)

@@ -17,6 +17,7 @@ from tulle.resources.channel import PublishedPort
 from tulle.resources.containers.dns_records import project_label
 from tulle.resources.containers.port_owners import new_claim, port_in, requested_ports
 from tulle.resources.containers.record import BackendPort, Claim, ContainerRecord
+from tulle.resources.port_catalog import PortCatalog
 from tulle.resources.port_claims import WAITING
 from tulle.resources.port_forms import LABEL, Port
 from tulle.resources.port_queue import first_project, queue_of
@@ -103,7 +104,7 @@ class PortOwnership:
             claim = owners.blocking(port, project, self._me)
             return claim.project if claim is not None else ""
         settings = self._node.settings.of_kind(PublishedPort)
-        first = first_project(queue_of(port, names.directory, names.domain, settings))
+        first = first_project(queue_of(port, PortCatalog.of(names, self._node.containers), settings))
         return "" if first == project_label(project) else first
 
     def _backends(self) -> list[tuple[ContainerRecord, Port, BackendPort]]:

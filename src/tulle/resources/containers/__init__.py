@@ -2,7 +2,7 @@
 
 - ``record`` has the types, and ``channel`` reads and writes them.
 - ``replica`` gossips and stores their bytes. ``host_entries`` is the CRDT with the entries of one host.
-- ``dns_records`` derives a container's DNS records.
+- ``dns_records`` derives a container's DNS records. ``endpoint_index`` finds records by address and port.
 - ``claims`` ranks and ages claims. ``data_owners`` and ``port_owners`` say who owns what.
 - ``claim_plan`` decides this host's claims from its ``observations``, with ``notices`` and ``port_plan``.
   ``claim_commands`` and ``departures`` do so for a user's command, and for a host that leaves.

@@ -17,9 +17,10 @@ from tulle.mesh.channel import Broadcast
 from tulle.mesh.gossip.numbers import is_version, next_version
 from tulle.mesh.peername import UNKNOWN_PEER, PeerName
 from tulle.resources.containers.departures import after_departure
+from tulle.resources.containers.endpoint_index import EndpointIndex
 from tulle.resources.containers.host_entries import Entry, Update, size_of
 from tulle.resources.containers.port_owners import PortOwners
-from tulle.resources.containers.record import Claim, ClaimKind, ContainerRecord, HostRecord
+from tulle.resources.containers.record import Claim, ClaimKind, ContainerRecord, HostRecord, State
 from tulle.resources.containers.replica import MAX_HOST_BYTES, MAX_KEY_LENGTH, Replica
 
 _HOST, _CONTAINER, _CLAIM = "h", "c", "o"
@@ -40,6 +41,9 @@ class ContainersChannel(Replica):
         """Increases with every change of the claims."""
         self.claim_listeners: list[Callable[[Claim], None]] = []
         """They get each claim that has begun, changed or ended, and must not write."""
+        self.departure_listeners: list[Callable[[PeerName], None]] = []
+        """They get each host that has left the cluster, just before its entries are erased."""
+        self.endpoints = EndpointIndex()
         self._ephemeral: Set[PeerName] = frozenset()
         self._claims: dict[tuple[PeerName, str], Claim] = {}
         self._project_claims: dict[ClaimKind, dict[str, set[tuple[PeerName, str]]]] = {}
@@ -78,18 +82,18 @@ class ContainersChannel(Replica):
     def get(self, host: PeerName, container_id: str) -> ContainerRecord | None:
         return self._container(host, _CONTAINER + container_id)
 
-    def of_host(self, host: PeerName) -> list[ContainerRecord]:
+    def of_host(self, host: PeerName, with_created: bool = False) -> list[ContainerRecord]:
+        """``with_created``: include the containers that have never run."""
         keys = sorted(key for key in self._entries_of(host).entries if key.startswith(_CONTAINER))
-        return [record for key in keys if (record := self._container(host, key)) is not None]
+        return self._containers(((host, key) for key in keys), with_created)
 
     def all(self) -> list[ContainerRecord]:
-        """The containers of all hosts, ordered by peer ID and container ID."""
+        """The containers that have run on any host, ordered by peer ID and container ID."""
         return [record for host in sorted(self._hosts) for record in self.of_host(host)]
 
-    def of_project(self, project: str) -> list[ContainerRecord]:
+    def of_project(self, project: str, with_created: bool = False) -> list[ContainerRecord]:
         """The containers of a Compose project or Nomad job, in the order of ``all``."""
-        records = (self._container(host, key) for host, key in sorted(self._by_project.get(project, ())))
-        return list(filter(None, records))
+        return self._containers(sorted(self._by_project.get(project, ())), with_created)
 
     def claims(self, kind: ClaimKind, project: str | None = None) -> list[Claim]:
         """The claims of all hosts: the highest generation first, then the lowest peer ID."""
@@ -148,7 +152,10 @@ class ContainersChannel(Replica):
 
     def _apply(self, host: PeerName, update: Update) -> None:
         """Keep a departed host's data claimed. That is stored together with the erasure of its entries."""
-        kept = self._kept_claims(host) if host != self._me and self._erases(host, update) else []
+        has_left = host != self._me and self._erases(host, update)
+        kept = self._kept_claims(host) if has_left else []
+        for listener in self.departure_listeners if has_left else ():
+            listener(host)
         super()._apply(host, update)
         for claim in kept:
             with suppress(UserError):  # this host's entries are full, which `status` reports for containers
@@ -168,6 +175,10 @@ class ContainersChannel(Replica):
                 record, self.project_claims(project), self.of_project(project), self.peers
             )
         ]
+
+    def _containers(self, keys: Iterable[tuple[PeerName, str]], with_created: bool) -> list[ContainerRecord]:
+        records = filter(None, (self._container(host, key) for host, key in keys))
+        return [record for record in records if with_created or record.state is not State.CREATED]
 
     def _container(self, host: PeerName, key: str) -> ContainerRecord | None:
         if (entry := self._entries_of(host).entries.get(key)) is None:
@@ -215,6 +226,7 @@ class ContainersChannel(Replica):
         if after is not None and after.project:
             self._changed_projects.add(after.project)
             self._by_project.setdefault(after.project, set()).add((host, key))
+        self.endpoints.replace(before, after)
 
     def _write(self, key: str, body: bytes) -> None:
         own = self._entries_of(self._me)

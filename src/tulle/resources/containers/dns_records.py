@@ -1,7 +1,7 @@
 """Derives all DNS records of a container from its record.
 
-Weave Net peers know containers only by these DNS records. The records also encode readiness, identities and
-published ports (``names.catalog``).
+DNS records encode readiness and identities (``names.catalog``). They also encode published ports and their
+projects, which only hosts with tulle 0.16 read.
 """
 
 import re
@@ -27,7 +27,7 @@ class DnsRecord(NamedTuple):
 
 
 def dns_records(container: ContainerRecord) -> list[DnsRecord]:
-    """A backend's project comes before its ports, so that no host takes it for another project's replica."""
+    """A backend's project comes before its ports, or 0.16 would take it for another project's replica."""
     if not container.runs or container.is_second_copy:
         return []
     return [

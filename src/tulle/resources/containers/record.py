@@ -12,6 +12,7 @@ from ipaddress import IPv4Address
 import msgspec
 
 from tulle.mesh.peername import UNKNOWN_PEER, PeerName
+from tulle.names.hostname import is_truncated_id
 from tulle.names.readiness import Reason
 from tulle.names.short_names import container_name
 from tulle.networks.zones import zone_of
@@ -20,6 +21,8 @@ from tulle.networks.zones import zone_of
 class State(StrEnum):
     RUNNING = "running"
     STOPPED = "stopped"
+    CREATED = "created"
+    """A Compose container that has not run on tulle's networks yet. It only reserves its project's names."""
 
 
 class BackendPort(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -80,6 +83,9 @@ class ContainerRecord(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=T
     project: str = ""
     """Its Compose project or Nomad job."""
     service: str = ""
+    """Its Compose service, or its group in a Nomad job."""
+    aliases: tuple[str, ...] | None = None
+    """Its further DNS names in its project. None without a project, and if 0.16 has written the record."""
     directory: str = ""
     """The directory of its Compose project on its host."""
     is_one_off: bool = False
@@ -98,6 +104,17 @@ class ContainerRecord(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=T
     @property
     def runs(self) -> bool:
         return self.state is State.RUNNING
+
+    @property
+    def project_names(self) -> set[str]:
+        """The DNS names that it reserves for its project, in lower case."""
+        aliases = self.aliases
+        if aliases is None:  # 0.16 does not tell aliases from a host name
+            names = {name for endpoint in self.endpoints for name in endpoint.names} - {self.name}
+            aliases = tuple(
+                name for name in names if not name.endswith(".") and not is_truncated_id(f"{name}.")
+            )
+        return {name.lower() for name in (self.service, *aliases) if name}
 
     @property
     def display_name(self) -> str:

@@ -35,7 +35,7 @@ class Replica(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
 
 def recorded(records: Iterable[ContainerRecord]) -> list[Replica]:
-    """The replicas that gossip knows. It lacks sidecars, and jobs that ran for only a moment."""
+    """The Compose replicas that gossip knows. It lacks sidecars, and jobs that ran for only a moment."""
     return [
         Replica(
             host=record.host,
@@ -48,7 +48,7 @@ def recorded(records: Iterable[ContainerRecord]) -> list[Replica]:
             is_ready=record.runs and record.not_ready is None and not record.is_second_copy,
         )
         for record in records
-        if record.project and record.service and not record.is_one_off
+        if record.runtime and record.project and record.service and not record.is_one_off
     ]
 
 

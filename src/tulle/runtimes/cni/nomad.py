@@ -15,8 +15,8 @@ _MAX_LABEL_LENGTH = 63
 class Allocation(NamedTuple):
     """The DNS identity of a Nomad allocation (one running instance of a group).
 
-    ``names``: the group, the group with its job, and a truncated ID, by which ``names.projects`` recognizes
-    the allocations of a job. ``project``: a DNS label that no other job has.
+    ``names``: the group, the group with its job, and a truncated ID, which marks it as a container that other
+    jobs must not resolve. ``project``: a DNS label that no other job has.
     """
 
     names: tuple[str, ...]

@@ -37,7 +37,7 @@ class RecordsRig:
     def __init__(self, stored: Iterable[tuple[str, str, bytes]] = ()) -> None:
         self.nameserver, self.channel = Nameserver(ME, DOMAIN), ContainersChannel(HostRecord(host=ME), stored)
         self.node = Mock(names=self.nameserver, settings=SettingsChannel(), containers=self.channel)
-        self.node.mesh.self_name = ME
+        self.node.mesh.self_name = self.node.hosts.me = ME
         self.runner, self.veths = Mock(node=self.node), FakeVeths()
         self.inventory = Inventory(self.veths.endpoints)
         self.names = Names(self.runner, self.inventory.is_ready)
@@ -52,10 +52,13 @@ class RecordsRig:
             inventory=self.inventory,
         )
         self.completers: list[Callable[[ContainerInfo, ContainerRecord], ContainerRecord]] = []
-        self.records = ContainerRecords(self.runner, self.containers, self._complete)
+        self.records = ContainerRecords(self.runner, self.containers, self._complete, self._uses_tulle)
         self.inventory.listeners.append(lambda before, after: self.records.container_changed(after or before))
         self.records.start()
         self._count = 0
+
+    def _uses_tulle(self, container: ContainerInfo) -> bool:
+        return "tulle" in container.networks
 
     def _complete(self, container: ContainerInfo, record: ContainerRecord) -> ContainerRecord:
         for complete in self.completers:

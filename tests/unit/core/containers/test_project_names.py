@@ -1,75 +1,122 @@
-"""The names that a Compose project has on other hosts outlast these hosts, and a restart of the daemon."""
+"""A project's names on other hosts come from the records, and outlast these hosts and the daemon."""
 
 import json
-from types import SimpleNamespace
-from unittest.mock import Mock
+from collections.abc import Iterable
 
+from msgspec import structs
+from node.world import Member, World
+
+from core.containers.records_rig import service
 from core.fakes import FakeVeths
-from testlib.stand_ins import UNUSED, returning
-from tulle.core.containers.inventory import ContainerInfo, Runtime
+from tulle.core.containers.attachments import Attachments
+from tulle.core.containers.inventory import Inventory
 from tulle.core.containers.project_names import KIND, ProjectNames
 from tulle.events import Save
 from tulle.host.state.store import Record
-from tulle.resources.labels import Labels
+from tulle.names.projects import Project
+from tulle.networks.host_advertisements import Fact
+from tulle.resources.containers.record import ContainerRecord, EndpointRecord, State
 
-WEB = ContainerInfo(
-    id="a" * 64,
-    runtime=Runtime.DOCKER,
-    name="shop-web-1",
-    labels=Labels(project="shop", service="web"),
-)
-Disk = dict[str, bytes | None]
-MEMBER = 100
-"""The only other host that still belongs to the cluster."""
+WEB = service("web-1")
+DB = ContainerRecord(id="db", name="shop-db-1", runtime="docker", project="shop", service="db", aliases=())
 
 
-def names_after_start(
-    disk: Disk, advertised: dict[int, set[str]], *containers: ContainerInfo
-) -> frozenset[str]:
-    def keep(record: Save) -> None:
-        disk[record.key] = record.value
+class Host:
+    """Has the container ``WEB`` of the project "shop". ``other`` is a second host."""
 
-    node, inventory = Mock(), Mock(__iter__=lambda _: iter(containers), of=lambda _: WEB)
-    node.hosts.all.return_value = [SimpleNamespace(id=MEMBER)]
-    node.networks.hosts.project_entries.return_value = advertised
-    records = [Record(KIND, key, value) for key, value in disk.items() if value]
-    projects = ProjectNames(node, inventory, UNUSED, returning(None), "tulle", records, keep)
-    projects.start()
-    return projects.project_of(FakeVeths().add("web", "10.40.0.1/24")).names
+    def __init__(self) -> None:
+        self.world, self.disk = World(), dict[str, bytes | None]()
+        self.member, self.other = self.world.pair()
+        self.channel, self.veths = self.member.node.containers, FakeVeths()
+        self.inventory = Inventory(self.veths.endpoints)
+        self.inventory.put(WEB)
+        self.endpoint = self.veths.add(WEB.id, "10.40.0.1/24")
+        self.advertised: list[bool] = []
+        self.start_daemon()
+
+    def start_daemon(self) -> None:
+        self.channel.departure_listeners.clear()
+        records = [Record(KIND, key, value) for key, value in self.disk.items() if value]
+        self.projects = ProjectNames(
+            self.member.node, self.inventory, Attachments(), self._advertise, "tulle", records, self._keep
+        )
+        self.projects.start()
+
+    def _advertise(self, _source: str, facts: Iterable[Fact]) -> None:
+        self.advertised.append(bool(facts))
+
+    def _keep(self, record: Save) -> None:
+        self.disk[record.key] = record.value
+
+    def runs_on(self, member: Member, record: ContainerRecord) -> None:
+        member.node.containers.put(record)
+        self.world.pass_time(1)
+
+    def remove(self, member: Member) -> None:
+        self.channel.erase(member.node.mesh.self_name)
+
+    @property
+    def project(self) -> Project:
+        self.projects.records_changed({"shop"})
+        return self.projects.project_of(self.endpoint)
 
 
-def test_a_name_stays_until_its_host_gives_it_up() -> None:
-    disk: Disk = {}
-    assert names_after_start(disk, {1: {"db"}}, WEB) == {"web", "db"}
-    assert names_after_start(disk, {}, WEB) == {"web", "db"}
-    assert names_after_start(disk, {1: set()}, WEB) == {"web"}
-    assert disk == {"shop": None}
+def test_a_name_stays_until_its_container_is_removed() -> None:
+    host = Host()
+    for state in State:
+        host.runs_on(host.other, structs.replace(DB, state=state, aliases=("SQL",)))
+        assert host.project == Project("shop", frozenset({"web", "db", "sql"}), frozenset({"web", "shop-db"}))
+    host.other.node.containers.remove(DB.id)
+    host.world.pass_time(1)
+    assert (host.project.names, host.disk) == ({"web"}, {})
 
 
-def test_replaced_hosts_and_removed_projects_leave_nothing() -> None:
-    disk: Disk = {}
-    for host in range(1, 10):
-        names_after_start(disk, {host: {"db", f"@{host:012x}"}}, WEB)
-    assert disk["shop"] is not None
-    assert json.loads(disk["shop"]).keys() == {"9"}
-    names_after_start(disk, {})
-    assert disk == {"shop": None}
+def test_the_aliases_of_a_host_with_the_previous_release_are_its_further_names() -> None:
+    host = Host()
+    endpoint = EndpointRecord(names=("shop-db-1", "db", "sql", "0123456789ab", "x.tulle.internal."))
+    host.runs_on(host.other, structs.replace(DB, aliases=None, endpoints=(endpoint,)))
+    assert host.project.names == {"web", "db", "sql"}
 
 
-def test_only_a_failed_member_keeps_the_ids_of_its_containers() -> None:
-    disk: Disk = {}
-    names_after_start(disk, {1: {"db", "cache", "@1"}, MEMBER: {"db", "@2"}}, WEB)
-    assert names_after_start(disk, {}, WEB) == {"web", "db", "cache"}
-    stored = {host: set(words) for host, words in json.loads(disk["shop"] or b"").items()}
-    assert stored == {"1": {"cache"}, str(MEMBER): {"db", "@2"}}
+def test_a_new_replica_changes_nothing() -> None:
+    host, calls = Host(), list[None]()
+    host.projects.listeners.append(lambda: calls.append(None))
+    for number in (1, 2):
+        host.runs_on(host.other, structs.replace(DB, id=f"db{number}", name=f"shop-db-{number}"))
+        host.projects.records_changed({"shop", "blog"})
+    assert len(calls) == 1
+
+
+def test_the_names_of_a_removed_host_stay_until_another_host_has_them() -> None:
+    host = Host()
+    host.runs_on(host.other, structs.replace(DB, aliases=("sql",)))
+    host.runs_on(host.other, structs.replace(DB, id="other", project="blog"))
+    host.world.kill(host.other)
+    host.remove(host.other)
+    host.start_daemon()
+    assert host.project.names == {"web", "db", "sql"}
+    third = host.world.add(3)
+    host.world.join(third, host.member)
+    host.runs_on(third, DB)
+    assert host.project.names == {"web", "db", "sql"}
+    assert {key: json.loads(value) for key, value in host.disk.items()} == {"shop": {"2": ["sql"]}}
+    host.inventory.remove(WEB.id)
+    host.start_daemon()
+    assert host.disk == {"shop": None}
+
+
+def test_what_the_previous_release_has_stored_about_a_member_is_dropped() -> None:
+    host = Host()
+    host.world.pass_time(1)
+    host.disk["shop"] = json.dumps({"2": ["db", "@shop-db"], "9": ["cache"]}).encode()
+    host.start_daemon()
+    assert host.project.names == {"web", "cache"}
 
 
 def test_only_changes_are_advertised() -> None:
-    advertise, inventory = Mock(), Mock(endpoints_of=Mock(return_value=[]))
-    projects = ProjectNames(SimpleNamespace(networks=None), inventory, UNUSED, advertise, "tulle", [], UNUSED)
-    projects.update(None, WEB)
-    advertise.assert_not_called()
-    for endpoints in ([UNUSED], [UNUSED], [], []):
-        inventory.endpoints_of.return_value = endpoints
-        projects.update(WEB, WEB)
-    assert [bool(call.args[1]) for call in advertise.call_args_list] == [True, False]
+    host = Host()
+    host.projects.update(WEB, WEB)
+    host.veths.endpoints.remove(host.endpoint.veth)
+    for _ in range(2):
+        host.projects.update(WEB, WEB)
+    assert host.advertised == [True, False]

@@ -1,5 +1,6 @@
 """A container's record follows the inventory and its endpoints, and its DNS records follow the record."""
 
+import math
 from unittest.mock import Mock
 
 from msgspec import structs
@@ -9,6 +10,7 @@ from testlib.problem_codes import provoked_alone
 from tulle.core.containers.inventory import ContainerInfo, RunState, Runtime
 from tulle.features.discovery.feature import Discovery
 from tulle.host.concurrency import failures
+from tulle.instant import Instant
 from tulle.names.readiness import Reason
 from tulle.networks.endpoints import Endpoint
 from tulle.problems import Code
@@ -128,3 +130,34 @@ def test_an_invalid_identity_is_a_problem_while_it_lasts() -> None:
     assert "allow rules do not know web-1" in provoked_alone(Code.SETTING_UNAPPLIED, failures.problems())
     rig.inventory.remove(sidecar.id)
     assert failures.problems() == []
+
+
+def test_a_compose_container_that_has_never_run_only_reserves_its_names() -> None:
+    rig = RecordsRig()
+    created = service("db-1", state=RunState.STOPPED, networks=("tulle",), aliases=("sql",))
+    for container in (created, created, service("cache-1", state=RunState.STOPPED, networks=("bridge",))):
+        rig.inventory.put(container)
+    (record,) = rig.channel.of_project("shop", with_created=True)
+    assert (record.state, record.project_names) == (State.CREATED, {"db", "sql"})
+    assert rig.channel.of_project("shop") == rig.channel.all() == []
+    start(rig, structs.replace(created, state=RunState.RUNNING), "db")
+    assert [record.state for record in rig.channel.all()] == [State.RUNNING]
+
+
+def test_the_record_of_a_created_container_ends_with_it() -> None:
+    rig = RecordsRig()
+    rig.inventory.put(service("db-1", state=RunState.STOPPED, networks=("tulle",)))
+    rig.channel.save_now()
+    stored = [(save.kind, save.key, save.value) for save in rig.channel.collect(Instant(0, 0))]
+    rig.inventory.remove("db-1")
+    for host in (rig, RecordsRig(stored)):
+        assert host.channel.of_project("shop", with_created=True) == []
+
+
+def test_the_record_of_a_service_is_stored_with_its_names() -> None:
+    """After a crash, the host would otherwise withdraw the ports and the project until Docker responds."""
+    rig = RecordsRig()
+    start(rig, service("web-1"))
+    assert any(save.key.endswith("web-1") for save in rig.channel.collect(Instant(0, 0)))
+    rig.records.refresh("web-1")
+    assert rig.channel.next_deadline() == math.inf

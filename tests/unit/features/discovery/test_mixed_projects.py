@@ -1,15 +1,14 @@
 """A service name of two projects is reported only where a client gets both."""
 
-from ipaddress import IPv4Address, IPv4Network
+from ipaddress import IPv4Network
 
 import pytest
 
+from testlib.known_containers import KnownContainers, running
 from tulle.core.containers.inventory import ContainerInfo, Runtime
 from tulle.features.discovery.mixed_projects import mixed_projects, shared_service_names
-from tulle.instant import Instant
 from tulle.mesh.peername import PeerName
 from tulle.names.hostname import wire_form
-from tulle.names.nameserver import Nameserver
 from tulle.names.visible import View, VisibleNames, Zone
 from tulle.resources.labels import Labels
 
@@ -25,17 +24,14 @@ def container(project: str, service: str) -> ContainerInfo:
     return ContainerInfo(id=service, runtime=Runtime.DOCKER, name=f"the-{service}", labels=labels)
 
 
-def reported(
-    client: ContainerInfo, zones: set[Zone], looked_up: bool = False, other: str = "blog-db-1"
-) -> str:
-    """The database of shop is on this host, the container ``other`` elsewhere."""
-    server = Nameserver(PeerName(1), DOMAIN)
-    places = {"10.1.0.1": ("edge", "the-db"), "10.2.0.1": ("shop", "the-db"), "10.1.0.2": ("edge", other)}
-    for address, (zone, name) in places.items():
-        for label in ("db", name):
-            server.add(address, f"{label}.{zone}.{DOMAIN}", IPv4Address(address), Instant(0, 0))
-    local = {IPv4Address("10.1.0.1"): container("shop", "db")}
-    shared = shared_service_names(server.directory, local.get, lambda project: project in ("shop", "blog"))
+def reported(client: ContainerInfo, zones: set[Zone], looked_up: bool = False, other: str = "blog") -> str:
+    """The database of shop is on this host, and that of the project ``other`` elsewhere."""
+    server = KnownContainers(
+        running("db.edge", "10.1.0.1", project="shop"),
+        running("db.shop", "10.2.0.1", project="shop"),
+        running("db.edge", "10.1.0.2", host=PeerName(2), project=other),
+    )
+    shared = shared_service_names(server.directory, server.endpoints)
     names = VisibleNames(
         server.directory, wire_form(DOMAIN), View(frozenset(zones)), [EDGE.subnet, OWN.subnet]
     )
@@ -55,6 +51,6 @@ def test_other_containers_are_affected_only_by_a_lookup(client: ContainerInfo) -
     assert "for a client on this host" in reported(client, {EDGE}, looked_up=True)
 
 
-@pytest.mark.parametrize("other", ["shop-db-1", "shop_db_2", "db2", "prod-db-02"])
+@pytest.mark.parametrize("other", ["shop", ""])
 def test_replicas_are_no_other_project(other: str) -> None:
     assert not reported(container("shop", "web"), {EDGE}, looked_up=True, other=other)

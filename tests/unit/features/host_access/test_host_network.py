@@ -2,10 +2,12 @@
 
 from types import SimpleNamespace
 
+from features.feature_rig import FeatureRig
 from testlib.problem_codes import provoked_alone
 from tulle.core.containers.inventory import ContainerInfo, Runtime
 from tulle.features.host_access.host_network import split_projects
 from tulle.problems import Code, Problem
+from tulle.resources.containers.record import ContainerRecord, State
 from tulle.resources.labels import Labels
 
 
@@ -13,10 +15,12 @@ def notes(project: str, network: str) -> list[Problem]:
     """Of the other hosts, only h2 has containers, of the project "shop"."""
     labels = Labels.of({"com.docker.compose.project": project, "com.docker.compose.service": "hub"}, ())
     hub = ContainerInfo(id="1", runtime=Runtime.DOCKER, name="hub", labels=labels, networks=(network,))
-    advertised = SimpleNamespace(project_entries=lambda name: {2: {name} & {"shop"}, 3: set()})
-    hosts = {number: SimpleNamespace(display_name=f"h{number}") for number in (2, 3)}
-    node = SimpleNamespace(networks=SimpleNamespace(hosts=advertised), hosts=hosts)
-    return list(split_projects(SimpleNamespace(active=lambda: [hub]), node))
+    rig = FeatureRig()
+    rig.node.containers.put(ContainerRecord(id="web", project=project))
+    rig.add_host(2).node.containers.put(ContainerRecord(id="db", project="shop", state=State.CREATED))
+    rig.add_host(3)
+    rig.world.pass_time(1)
+    return list(split_projects(SimpleNamespace(active=lambda: [hub]), rig.node))
 
 
 def test_the_note_has_the_setting_and_the_other_hosts() -> None:

@@ -3,12 +3,11 @@
 from itertools import permutations
 
 import pytest
-from core.containers.records_rig import DOMAIN, RecordsRig, service
+from core.containers.records_rig import RecordsRig, service
 
 from tulle.core.containers.inventory import Runtime
 from tulle.features.published_ports.labels import PublishLabels
 from tulle.features.published_ports.port_status import OpenPorts
-from tulle.resources.port_claims import claim_of_name
 
 
 class Shop:
@@ -16,8 +15,7 @@ class Shop:
 
     def __init__(self, runtime: Runtime = Runtime.PODMAN, ready: bool = True) -> None:
         self._rig, self._runtime, self._ready = RecordsRig(), runtime, ready
-        self._names, settings = self._rig.names, self._rig.node.settings
-        self._labels = PublishLabels(self._rig.containers, settings, OpenPorts([range(1, 65536)], []))
+        self._labels = PublishLabels(self._rig.containers, self._rig.node, OpenPorts([range(1, 65536)], []))
         self._rig.completers.append(self._labels.complete_record)
 
     def connect(self, name: str, *networks: str) -> None:
@@ -29,8 +27,13 @@ class Shop:
                 self._rig.records.refresh(container_id)
 
     def claims(self, name: str) -> set[tuple[int, str]]:
-        claims = (claim_of_name(full, DOMAIN) for full, _ in self._names.records_of(name))
-        return {(claim.place, claim.name) for claim in claims if claim is not None}
+        record = self._rig.record(name)
+        assert record is not None
+        return {
+            (port.place, f"{record.service}.{endpoint.network}")
+            for endpoint in record.endpoints
+            for port in endpoint.ports
+        }
 
 
 @pytest.mark.parametrize("ready", [True, False])

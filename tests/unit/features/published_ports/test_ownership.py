@@ -5,7 +5,7 @@ from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
-from core.containers.records_rig import DOMAIN, service
+from core.containers.records_rig import service
 from msgspec import structs
 
 from features.claims.claims_site import Site as ClaimsSite
@@ -20,6 +20,7 @@ from tulle.resources.containers.claims import KEPT_SECONDS, ending
 from tulle.resources.containers.port_owners import new_claim
 from tulle.resources.containers.port_plan import KEPT_WITHOUT_PROJECT
 from tulle.resources.containers.record import ClaimKind, ContainerRecord
+from tulle.resources.port_catalog import PortCatalog
 from tulle.resources.port_forms import Port
 from tulle.resources.published_ports import services
 
@@ -37,7 +38,7 @@ class Site(ClaimsSite):
     def __init__(self, root: Path) -> None:
         super().__init__(root)
         rig, self.time = self.rig, 0.0
-        self._labels = PublishLabels(rig.containers, rig.node.settings, OpenPorts([range(1, 65536)], []))
+        self._labels = PublishLabels(rig.containers, rig.node, OpenPorts([range(1, 65536)], []))
         self.ownership = PortOwnership(rig.node, rig.records)
         self.completers.append(self._complete)
         self._endpoints: dict[str, Endpoint] = {}
@@ -80,8 +81,8 @@ class Site(ClaimsSite):
 
     def served_by(self) -> str:
         """The project whose backends get new connections; "" if none does."""
-        directory = self.rig.nameserver.directory
-        found = services(directory, DOMAIN, {}, directory.services, (), lambda _: True).get(HTTPS)
+        catalog = PortCatalog.of(self.rig.nameserver, self.rig.channel)
+        found = services(catalog, {}, catalog.ports, (), lambda _: True).get(HTTPS)
         return found.name.removeprefix("web.") if found is not None and found.targets else ""
 
     async def hear_claim(self, project: str, **fields: int) -> None:

@@ -17,6 +17,7 @@ from tulle.features.quarantine.feature import Quarantine
 from tulle.host.state.store import Record
 from tulle.host.vxlan.device import KernelPath
 from tulle.mesh.peername import PeerName
+from tulle.names.entry import Key
 from tulle.node.host_states import HostState
 from tulle.problems import Code
 from tulle.runtimes.docker.plugin.addresses.former_addresses import KIND, FormerAddresses, Holder
@@ -171,7 +172,7 @@ async def test_an_old_holder_causes_no_quarantine_once_all_hosts_have_confirmed(
         case "still running":
             host.core.containers.endpoints.with_address.return_value = [host.endpoint]
         case "still named":
-            host.node.names.directory.resolving_to.return_value = [Mock(origin=ME, hostname="app")]
+            host.node.names.directory.resolving_to.return_value = [Key("app", ME, "docker:1", 1)]
         case "ran meanwhile":
             host.core.rpc.call.side_effect = lambda *_: host.reuse_address()
     await host.feature._confirm_in_advance()

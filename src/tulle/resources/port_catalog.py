@@ -1,0 +1,89 @@
+"""Finds the containers that ask for a published port, by their label or through a setting.
+
+Ports and projects come from the containers' records, which apply only while they are live
+(``containers.endpoint_index``). A setting (``tulle port add``) finds its containers by their DNS name.
+"""
+
+from collections.abc import Collection
+from typing import NamedTuple
+
+from tulle.mesh.peername import PeerName
+from tulle.names.catalog import Catalog, Record, when_ready
+from tulle.names.directory import Directory
+from tulle.names.entry import Key
+from tulle.names.hostname import is_truncated_id
+from tulle.names.nameserver import Nameserver
+from tulle.resources.containers.channel import ContainersChannel
+from tulle.resources.containers.dns_records import project_label
+from tulle.resources.containers.endpoint_index import EndpointIndex, RunningEndpoint
+from tulle.resources.port_claims import PortRequest
+from tulle.resources.port_forms import Port
+
+
+class Candidate(NamedTuple):
+    """A container that may serve a port. ``project`` is a DNS label, or "" without a project. It is None
+    while an engine's container has names but no running record, as for a moment after its exit."""
+
+    origin: PeerName
+    address: int
+    project: str | None
+    ready: bool
+
+
+class PortCatalog:
+    """A read-only view. Its names are in lower case, and without the cluster's ``domain``."""
+
+    def __init__(self, directory: Directory, endpoints: EndpointIndex, domain: str) -> None:
+        self.directory, self._endpoints = directory, endpoints
+        self.domain = domain.lower().rstrip(".")
+
+    @classmethod
+    def of(cls, names: Nameserver, containers: ContainersChannel) -> PortCatalog:
+        return cls(names.directory, containers.endpoints, names.domain)
+
+    @property
+    def ports(self) -> Collection[Port]:
+        """The ports in all records, even in those that are not live."""
+        return self._endpoints.by_port.keys()
+
+    def ports_at(self, address: int) -> set[Port]:
+        """The ``ports`` of the records with this address."""
+        return {port for endpoint in self._endpoints.at(address) for port in endpoint.ports}
+
+    def requests(self, port: Port) -> dict[PortRequest, list[Candidate]]:
+        """What labels ask of exactly this port, each request with its containers."""
+        found: dict[PortRequest, list[Candidate]] = {}
+        suffix = f".{self.domain}."
+        for address in self._endpoints.by_port.get(port, ()):
+            for endpoint in self._endpoints.at(address):
+                backend = endpoint.ports.get(port)
+                if (
+                    backend is not None
+                    and endpoint.name.endswith(suffix)
+                    and self._is_live(endpoint, address)
+                ):
+                    request = PortRequest(
+                        backend.place, endpoint.name.removesuffix(suffix), port, backend.target
+                    )
+                    candidate = Candidate(endpoint.origin, address, _project(endpoint), endpoint.is_ready)
+                    found.setdefault(request, []).append(candidate)
+        return found
+
+    def named(self, name: str) -> list[Candidate]:
+        """The containers with a DNS name, ready or not."""
+        records = Catalog(self.directory).named(f"{name}.{self.domain}.")
+        return [Candidate(each.origin, each.address, self._project_of(each), each.ready) for each in records]
+
+    def _project_of(self, record: Record) -> str | None:
+        key = Key(record.name, record.origin, record.container, record.address)
+        if (endpoint := self._endpoints.of(key)) is not None:
+            return _project(endpoint)
+        of_holder = (other.hostname for other in self.directory.at(key.address) if other[1:] == key[1:])
+        return None if any(is_truncated_id(when_ready(name)) for name in of_holder) else ""
+
+    def _is_live(self, endpoint: RunningEndpoint, address: int) -> bool:
+        return any(map(endpoint.has, self.directory.at(address)))
+
+
+def _project(endpoint: RunningEndpoint) -> str:
+    return project_label(endpoint.project) if endpoint.is_backend else ""
