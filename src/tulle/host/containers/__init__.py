@@ -6,8 +6,8 @@ both DNS server and default gateway. The veth's alias describes the endpoint, so
 endpoints in the kernel. Work inside a container's network namespace runs in a new thread.
 
 - The host: ``bridge``, ``expose``, ``arp_settings``, ``reannounce``.
-- Endpoints: ``bridge_endpoints`` is the entry point, with ``endpoint_registry``, ``endpoint_events``,
-  ``endpoint_announcements`` and ``veth``.
+- Endpoints: ``bridge_endpoints`` is the entry point, with ``endpoint_registry``, ``endpoint_events`` and
+  ``veth``.
 - After a restart: ``alias``, ``existing_veths``, ``applied_settings``, ``weave_veths``.
 - Namespaces: ``namespace``, ``netns_lookup``, ``sandbox_files``.
 - Inside a container: ``interface_setup``, ``interface_requests``, ``reply_routing``, ``ipv6_addresses``,

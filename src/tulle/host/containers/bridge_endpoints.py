@@ -21,12 +21,12 @@ from tulle.host.containers import alias, netns_lookup, veth
 from tulle.host.containers.alias import FindNetwork
 from tulle.host.containers.applied_settings import INTERFACES, AppliedSettings
 from tulle.host.containers.default_routes import DefaultRoutes
-from tulle.host.containers.endpoint_announcements import EndpointAnnouncements
 from tulle.host.containers.endpoint_events import Subscriber
 from tulle.host.containers.endpoint_registry import EndpointRegistry
 from tulle.host.containers.existing_veths import take_over
 from tulle.host.containers.interface_requests import InterfaceRequests, MakeRequest
 from tulle.host.containers.moved_interfaces import MovedInterfaces, Phase
+from tulle.host.containers.reannounce import EndpointAnnouncements
 from tulle.host.containers.reply_exemptions import exempt_replies
 from tulle.host.containers.veth import USUAL, VethConfig, Wiring
 from tulle.host.netlink import interfaces

@@ -23,9 +23,9 @@ from tulle.host.concurrency.checks import RETRY_DELAY
 from tulle.host.concurrency.waiting import wait_until
 from tulle.host.containers import netns_lookup, veth
 from tulle.host.containers.default_routes import DefaultRoutes
-from tulle.host.containers.endpoint_announcements import EndpointAnnouncements
 from tulle.host.containers.endpoint_registry import EndpointRegistry
 from tulle.host.containers.interface_requests import InterfaceRequests
+from tulle.host.containers.reannounce import EndpointAnnouncements
 from tulle.host.netlink import requests as netlink
 from tulle.networks.endpoints import Change, Container, Endpoint
 
