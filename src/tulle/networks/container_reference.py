@@ -3,8 +3,15 @@
 import posixpath
 import re
 from dataclasses import dataclass
+from typing import NewType
 
 from tulle.errors import UserError
+
+RuntimeId = NewType("RuntimeId", str)
+"""The id that a container has in its engine, and keeps across restarts."""
+AttachmentId = NewType("AttachmentId", str)
+"""The id under which tulle has connected a container. For Podman and CNI, it follows from the network
+namespace, so it changes with each start."""
 
 _NAMED = re.compile(r"(?:/var)?/run/netns/([^/]+)\Z")
 _NAME = re.compile(r"[^/\s]{1,255}\Z")

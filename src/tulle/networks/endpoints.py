@@ -8,8 +8,8 @@ An endpoint has several ids:
 - ``veth``, the name of its host-side veth, identifies the endpoint.
 - ``container.id`` identifies the container's addresses and names in tulle.
 - ``container.namespace`` identifies its network namespace, and ``container.reference`` locates it.
-- ``engine_network`` is what the engine's later calls refer to: the network's id for Docker's driver, but the
-  container's id for CNI and Podman.
+- ``engine_key`` is what the engine's later calls refer to. Read it as ``docker_network_id`` for Docker's
+  driver, and as ``plugin_attachment`` for CNI and Podman.
 """
 
 from collections import defaultdict
@@ -19,6 +19,7 @@ from ipaddress import IPv4Address, IPv4Interface, IPv6Address, IPv6Interface
 
 import msgspec
 
+from tulle.networks.container_reference import AttachmentId, RuntimeId
 from tulle.networks.ipv6 import interface_with_prefix
 from tulle.networks.mac_address import SHARED as SHARED_NUMBER
 from tulle.networks.mac_address import network_of
@@ -54,13 +55,13 @@ PODMAN = Engine("podman", routed=True)
 ENGINES = {engine.name: engine for engine in (NAMESPACE, DOCKER, DOCKER_NETWORK, CNI, PODMAN)}
 
 COPY = "@"
-"""The separator in an ``engine_network`` of the form ``CONTAINER-ID@HASH``. A user can copy a network's CNI
-configuration under another name, and the hash of that name tells the endpoints of such copies apart."""
+"""The separator in a ``plugin_attachment`` of the form ``CONTAINER-ID@HASH``. A user can copy a network's
+CNI configuration under another name, and the hash of that name tells the endpoints of such copies apart."""
 
 
-def id_in(engine_network: str) -> str:
-    """The container id in the ``Endpoint.engine_network`` of a CNI or Podman endpoint."""
-    return engine_network.partition(COPY)[0]
+def id_in(plugin_attachment: str) -> RuntimeId:
+    """The container id in an ``Endpoint.plugin_attachment``."""
+    return RuntimeId(plugin_attachment.partition(COPY)[0])
 
 
 @dataclass(frozen=True, slots=True)
@@ -73,7 +74,7 @@ class Container:
     until the engine has reported it. ``name`` is what the engine calls it, if that runs a plugin.
     """
 
-    id: str
+    id: AttachmentId
     namespace: str
     reference: str
     name: str = ""
@@ -101,7 +102,7 @@ class Endpoint:
     veth: str
     index: int  # the veth's interface index; 0 if the interface was removed
     engine: Engine = NAMESPACE
-    engine_network: str = ""  # see the module's docstring; set even if a user attached the container
+    engine_key: str = ""  # see the module's docstring
     ipv6: bool = False  # it also has the IPv6 addresses that follow from ``addresses``
     has_egress: bool = False  # its IPv6 default route points to this host, or will. Not stored
     requests_ipv6: bool | None = None  # its Docker network's wish; None: ``network`` decides. Not stored
@@ -121,9 +122,19 @@ class Endpoint:
         return *(ipv4.ip for ipv4 in self.addresses), *(ipv6.ip for ipv6 in self.ipv6_addresses)
 
     @property
-    def engine_id(self) -> str:
+    def docker_network_id(self) -> str:
+        """Docker's id of its network; "" unless Docker's driver has connected it."""
+        return self.engine_key if self.engine.moves_interface else ""
+
+    @property
+    def plugin_attachment(self) -> str:
+        """Its container's id in CNI or Podman, even if a user has attached it; "" for other containers."""
+        return "" if self.engine.moves_interface else self.engine_key
+
+    @property
+    def engine_id(self) -> RuntimeId:
         """The id of its container in the engine whose plugin connected it; "" for others."""
-        return id_in(self.engine_network) if self.engine.routed else ""  # CNI and Podman are routed
+        return id_in(self.plugin_attachment if self.engine.routed else "")  # CNI and Podman are routed
 
     @property
     def lock(self) -> str:

@@ -115,7 +115,7 @@ def second_name(network: str, shared: str) -> str:
 
 def copy_suffix(name: str) -> str:
     """The suffix that marks the endpoints of a CNI configuration that a user has copied under this name.
-    It is appended to ``Endpoint.engine_network``.
+    It is appended to ``Endpoint.plugin_attachment``.
     """
     return f"{COPY}{sha256(name.encode()).hexdigest()[:12]}"  # a name can be long, and have spaces
 

@@ -710,7 +710,7 @@ def test_probes_that_a_busy_daemon_has_not_read_suspend_nothing(serve: Serve, co
 
 async def join(veths: Veths, box: Container) -> None:
     """What Docker's driver does until it responds to Join. The interface is still on the host then."""
-    wiring = Wiring(engine=DOCKER_NETWORK, engine_network="f" * 64, veth="tea1a1a1a1a1a1")
+    wiring = Wiring(engine=DOCKER_NETWORK, engine_key="f" * 64, veth="tea1a1a1a1a1a1")
     await veths.connect(Container("", "", ""), [IPv4Interface("10.32.0.5/12")], wiring)
     await veths.moved_interfaces.assign(wiring.veth, box)
     await veths.moved_interfaces.prepare_start(wiring.veth)

@@ -171,7 +171,7 @@ class FakeVeths:
             veth or wiring.veth or f"tl{ident}",
             len(self.endpoints) + 5,
             DOCKER if is_engine_id(ident) else wiring.engine,
-            wiring.engine_network,
+            wiring.engine_key,
         )
         self.endpoints.put(made)
         return made

@@ -74,8 +74,8 @@ class Containers(AttachmentReconciler):
     def _with_engine_identity(self, request: AttachRequest) -> AttachRequest:
         """If a user attaches a Podman or CNI container, keep its id there, which its allow rules use."""
         for record in self.attachments.of(request.container.id) if request.engine == NAMESPACE else ():
-            if record.engine_network:
-                return replace(request, attachment=record.engine_network, names=record.names or None)
+            if record.plugin_attachment:
+                return replace(request, attachment=record.plugin_attachment, names=record.names or None)
         return request
 
     async def _end_predecessor(self, container: Container) -> None:

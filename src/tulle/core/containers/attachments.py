@@ -32,7 +32,7 @@ class Attachment(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     - ``chosen``: the ``addresses`` that a user chose; the others can be replaced.
     - ``interface``, ``mac``: as a user or an engine chose them.
     - ``hostname``: the DNS name that a user chose. Without it, the container has ``names``.
-    - ``engine_network``: despite its name, the container's id in CNI or Podman.
+    - ``plugin_attachment``: the container's id in CNI or Podman (see ``Endpoint``).
     - ``aliases``: all DNS names that it had when it exited, with their addresses.
     - ``allow``: the allow rules of a request, until the request has succeeded and the policy has stored them.
 
@@ -46,7 +46,7 @@ class Attachment(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     interface: str | None = None
     mac: str = ""
     engine: str = NAMESPACE.name
-    engine_network: str = ""
+    plugin_attachment: str = msgspec.field(default="", name="engine_network")
     hostname: str | None = None
     names: tuple[str, ...] = ()
     aliases: tuple[tuple[str, IPv4Address], ...] = ()
@@ -68,7 +68,7 @@ class Attachment(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
             addresses=endpoint.addresses,
             interface=endpoint.interface if endpoint.engine.routed else None,
             engine=endpoint.engine.name,
-            engine_network=endpoint.engine_network,
+            plugin_attachment=endpoint.plugin_attachment,
         )
 
     @classmethod
@@ -97,7 +97,7 @@ class Attachment(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
             interface=request.interface or known.interface,
             mac=known.mac,
             engine=request.engine.name,
-            engine_network=request.attachment,
+            plugin_attachment=request.attachment,
             hostname=hostname,
             names=own_name if request.names is None else request.names,
             aliases=known.aliases,
@@ -118,7 +118,7 @@ class Attachment(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     @property
     def runtime_id(self) -> str:
         """The id of the container in the inventory."""
-        return runtime_id(self.container.id, self.engine_network)
+        return runtime_id(self.container.id, self.plugin_attachment)
 
     @property
     def key(self) -> str:
@@ -136,7 +136,7 @@ class Attachment(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
             redirect_dns=not self.without_dns,
             has_egress=self.has_egress,
             engine=self.kind,
-            engine_network=self.engine_network,
+            engine_key=self.plugin_attachment,
         )
 
 

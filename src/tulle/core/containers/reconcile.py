@@ -41,7 +41,7 @@ from tulle.host.containers.endpoint_events import Subscriber
 from tulle.host.firewall.tables import OwnTables
 from tulle.host.reconcile.reconciler import Difference
 from tulle.names.catalog import Kind, encode_name
-from tulle.networks.container_reference import is_engine_id
+from tulle.networks.container_reference import AttachmentId, is_engine_id
 from tulle.networks.endpoints import Change, Container, Endpoint
 from tulle.networks.network import SHARED, Network
 from tulle.resources.containers.record import ContainerRecord
@@ -301,7 +301,7 @@ class AttachmentReconciler:
         for record in records:
             further = tuple((name, address) for name, address in names if name not in record.names)
             aliases = further if names else record.aliases  # a paused container has no names left
-            exited = Container(container_id, "", "")
+            exited = Container(AttachmentId(container_id), "", "")
             self.attachments.put(structs.replace(record, container=exited, aliases=aliases))
         self._forget(container_id)
 

@@ -19,7 +19,7 @@ from tulle.errors import UserError
 from tulle.host.concurrency import failures
 from tulle.host.concurrency.checks import RETRY_DELAY, Check
 from tulle.names.catalog import Kind, decode_name
-from tulle.networks.container_reference import DOCKER_HOLDER
+from tulle.networks.container_reference import DOCKER_HOLDER, AttachmentId
 from tulle.networks.endpoints import PODMAN, Change, Endpoint
 from tulle.problems import Code
 from tulle.resources.containers.dns_records import relative_name
@@ -200,7 +200,7 @@ class ContainerRecords:
         renamed, self._renamed = self._renamed, set()
         for holder in renamed:
             if self._containers.endpoints.of(holder):
-                container = self._inventory.attached_as(holder)
+                container = self._inventory.attached_as(AttachmentId(holder))
                 self.refresh(container.id if container is not None else holder)
 
     def _forget_removed(self) -> float | None:

@@ -21,6 +21,7 @@ from tulle.features.policy.outside_copy import uncopied
 from tulle.features.policy.store import NOTHING, StoredPolicy
 from tulle.host.containers import netns_lookup
 from tulle.host.state import safeguards
+from tulle.networks.container_reference import AttachmentId
 from tulle.networks.endpoints import CNI, DOCKER, DOCKER_NETWORK, PODMAN, Container, Endpoint, Endpoints
 from tulle.problems import Code, Problem
 from tulle.resources.policy import LABEL
@@ -166,7 +167,7 @@ async def _on_docker_networks(docker: DockerClient, veths: set[str]) -> list[Cut
         except EngineRefused as error:
             log.debug("%s was just removed: %s", summary.name, error)
             continue
-        container = Container(summary.id, "", "", summary.name)
+        container = Container(AttachmentId(summary.id), "", "", summary.name)
         for network, settings in (inspected.network_settings.networks or {}).items():
             if is_ours(settings):
                 options = _connect_options(summary.name, settings)
@@ -180,7 +181,7 @@ async def _stopped(docker: DockerClient, driver: str) -> list[CutOff]:
     networks = {network.name for network in await list_networks(docker, driver)}
     return [
         CutOff(
-            Container(summary.id, "", "", summary.name),
+            Container(AttachmentId(summary.id), "", "", summary.name),
             DOCKER_NETWORK.name,
             network,
             f"it is stopped, and can start once the network {network} exists again",

@@ -17,6 +17,7 @@ from tulle.events import Save
 from tulle.host.state.store import Record
 from tulle.mesh.peername import PeerName
 from tulle.names import snapshot
+from tulle.networks.container_reference import AttachmentId
 from tulle.networks.endpoints import DOCKER, Container
 
 _DOCKER_CONTAINER, _PORTS = "docker-container", "published-ports"
@@ -68,7 +69,7 @@ def _attachments(records: Sequence[Record]) -> Iterator[Save]:
         yield Save(record.kind, record.key, None)
         if old.addresses:
             yield Attachment(
-                container=Container(record.key, "", ""),
+                container=Container(AttachmentId(record.key), "", ""),
                 engine=DOCKER.name,
                 addresses=old.addresses,
                 chosen=old.chosen,

@@ -17,6 +17,7 @@ from tulle.features.policy.effective_rules import (
     may_restrict,
 )
 from tulle.features.policy.store import PolicyStore
+from tulle.networks.container_reference import RuntimeId
 from tulle.resources.port_forms import LABEL as PUBLISH
 
 _EXEMPTIONS = {
@@ -47,7 +48,7 @@ def effective_rules(host: RunningHost) -> Iterator[tuple[ContainerInfo, Decision
     sidecars = {each.network_of: each for each in host.containers.values() if has_own_rules(each.labels)}
     for ident, row in host.attached.items():
         container = host.containers.get(ident) or ContainerInfo(
-            id=ident, runtime=Runtime.DOCKER, name=row.name
+            id=RuntimeId(ident), runtime=Runtime.DOCKER, name=row.name
         )
         decision = decide(stored.get(ident), None, container.labels, default_deny=False)
         if decision == OPEN and ident in sidecars:

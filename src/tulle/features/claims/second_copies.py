@@ -11,6 +11,7 @@ from tulle.features.claims.subjects import project_of
 from tulle.host.concurrency.checks import Check
 from tulle.host.containers import netns_lookup
 from tulle.host.containers.inbound_block import set_blocked
+from tulle.networks.container_reference import RuntimeId
 from tulle.networks.endpoints import Container
 from tulle.resources.containers.data_owners import Obstacle
 
@@ -23,7 +24,7 @@ class SecondCopies:
     ) -> None:
         self._core, self._inventory = core, core.inventory
         self._ledger, self._observer, self._refresh = ledger, observer, refresh
-        self._copies: dict[str, dict[str, ContainerInfo]] = {}  # by project and ID
+        self._copies: dict[str, dict[RuntimeId, ContainerInfo]] = {}  # by project and ID
         self._blocked: dict[str, Container] = {}
         """By namespace ID."""
         self._maybe_blocked: dict[str, Container] = {}

@@ -26,6 +26,7 @@ from tulle.host.concurrency.keyed_lock import KeyedLock
 from tulle.host.concurrency.rechecks import Rechecks
 from tulle.host.containers import netns_lookup, port_filter
 from tulle.names.projects import Project
+from tulle.networks.container_reference import AttachmentId
 from tulle.networks.endpoints import Change, Container, Endpoint
 from tulle.networks.port_ranges import PortRanges, port_ranges
 from tulle.resources.policy import OtherAccess, Rule, Rules, restricted_ports
@@ -198,7 +199,7 @@ class PortFilters:
         )
 
     async def _check(self, reference: str, namespace: str) -> float | None:
-        container = Container("", namespace, reference)
+        container = Container(AttachmentId(""), namespace, reference)
         endpoints = self._endpoints.beside(container)
         is_privileged = not any(map(self._inventory.is_unprivileged, endpoints))
         await self._write(container, again=is_privileged)

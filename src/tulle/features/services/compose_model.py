@@ -13,6 +13,7 @@ from msgspec import structs
 from tulle.core.containers.inventory import ContainerInfo, Inventory, Runtime, with_data
 from tulle.features.claims.subjects import local_container
 from tulle.host.containers.local_data import DataMount, volume_mount
+from tulle.networks.container_reference import RuntimeId
 from tulle.resources.containers.compose_spec import MountSpec, PlacementBody, ServiceSpec
 from tulle.resources.containers.data_stores import is_store_data
 from tulle.resources.containers.placement import Service
@@ -25,7 +26,7 @@ def planned_service(spec: ServiceSpec, project: PlacementBody) -> Service:
     """A service that may have no container yet. Blocking."""
     labels = Labels(own=spec.labels, project=project.project, service=spec.name, directory=project.directory)
     mounts = filter(None, map(_data_mount, spec.mounts))
-    container = with_data(ContainerInfo(id="", runtime=Runtime.DOCKER, labels=labels), mounts, ())
+    container = with_data(ContainerInfo(id=RuntimeId(""), runtime=Runtime.DOCKER, labels=labels), mounts, ())
     # A volume for sockets is often a tmpfs, which is not local data.
     named = [DataMount("", mount.volume, mount.target) for mount in spec.mounts if mount.volume]
     service = _service(container, spec.attached_to, named)

@@ -16,7 +16,7 @@ from tulle.errors import UserError
 from tulle.host.concurrency.threads import run_in_new_thread
 from tulle.host.containers import namespace, sandbox_files
 from tulle.host.netlink.requests import Rtnl
-from tulle.networks.container_reference import parse_container
+from tulle.networks.container_reference import AttachmentId, parse_container
 from tulle.networks.endpoints import Container
 
 _OWN = Path("/proc/thread-self/ns/net")
@@ -56,7 +56,7 @@ async def find_container(reference: str, container_id: str | None = None) -> Con
             return namespace.identity_here()
 
     identity = await run_in_new_thread(identify)
-    return Container(container_id or identity, identity, reference)
+    return Container(AttachmentId(container_id or identity), identity, reference)
 
 
 def expect_container(reference: str, container_id: str) -> Container:
@@ -71,7 +71,7 @@ def expect_container(reference: str, container_id: str) -> Container:
     if there is None or os.path.samestat(there, os.stat(_OWN)):
         with _opened_other(parse_reference(reference), reference):
             pass  # only for its UserError
-    return Container(container_id, "", reference)
+    return Container(AttachmentId(container_id), "", reference)
 
 
 @contextmanager

@@ -27,7 +27,7 @@ from tulle.host.concurrency.checks import Check
 from tulle.host.containers.endpoint_events import Subscriber
 from tulle.host.containers.local_data import DataMount, volume_mount
 from tulle.names.short_names import truncated_id
-from tulle.networks.container_reference import is_engine_id
+from tulle.networks.container_reference import RuntimeId, is_engine_id
 from tulle.networks.endpoints import PODMAN, Change, Engine
 from tulle.networks.port_ranges import PortRanges, port_ranges
 from tulle.problems import Code, Problem
@@ -114,7 +114,7 @@ class PodmanInventory:
         if not is_engine_id(container_id):
             return
         known = self._inventory.get(container_id)
-        container = ContainerInfo(id=container_id, runtime=Runtime.PODMAN, state=RunState.RUNNING)
+        container = ContainerInfo(id=RuntimeId(container_id), runtime=Runtime.PODMAN, state=RunState.RUNNING)
         try:
             found = await asyncio.to_thread(self._read, container_id, engine)
             if found is None and engine != PODMAN:  # other runtimes call the CNI plugin, too
@@ -190,7 +190,7 @@ class PodmanInventory:
         labels or use the network of a known container."""
         storages = {database.storage for database in self._databases.values()}
         storages.update(place for place, snapshot in self._snapshots.items() if snapshot.network_names)
-        before = {container.id: container for container in self._inventory}
+        before: dict[str, ContainerInfo] = {container.id: container for container in self._inventory}
         try:
             storages.add(storage.configured(self._root))
             found, errors = await asyncio.to_thread(self._scan, storages, before)
@@ -338,7 +338,7 @@ def _describe(database: Database, config: Config) -> ContainerInfo:
     ]
     ports = [*(config.exposed_ports or ()), *(port.container_port for port in config.port_mappings or ())]
     container = ContainerInfo(
-        id=config.id,
+        id=RuntimeId(config.id),
         runtime=Runtime.PODMAN,
         name=config.name,
         image="" if config.is_infra else config.image,

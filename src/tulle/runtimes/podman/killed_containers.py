@@ -38,7 +38,8 @@ class KilledContainers:
 
     async def _reconcile(self) -> None:
         ours = (endpoint.container for endpoint in self._containers.endpoints if endpoint.engine == PODMAN)
-        references, before = {container.id: container.reference for container in ours}, self._empty
+        references: dict[str, str] = {container.id: container.reference for container in ours}
+        before = self._empty
         self._empty = await asyncio.to_thread(_without_processes, references) if references else set()
         # Skip containers whose lock is taken: their interfaces are being changed.
         for ident in filterfalse(self._containers.veths.locks.taken, references):

@@ -95,4 +95,6 @@ class StaleEndpoints:
     def _is_listed(self, record: Attachment, network: Network, listed: set[str]) -> bool:
         own_names = self._name(network), second_name(self._name(network), self._shared)
         # The suffix marks an endpoint of a CNI configuration that a user has copied under another name.
-        return any(name in own_names or record.engine_network.endswith(copy_suffix(name)) for name in listed)
+        return any(
+            name in own_names or record.plugin_attachment.endswith(copy_suffix(name)) for name in listed
+        )

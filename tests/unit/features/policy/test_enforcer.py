@@ -47,7 +47,7 @@ class Veths(FakeVeths):
     ) -> Endpoint:
         index, mac = next(self._numbers), "02:00:00:00:00:01"
         there = Container(container.id, f"ns-{container.reference}", container.reference)
-        described = mac, "eth0", f"tl{index}", index, wiring.engine, wiring.engine_network
+        described = mac, "eth0", f"tl{index}", index, wiring.engine, wiring.engine_key
         made = known or Endpoint(there, wiring.network, tuple(addresses), *described)
         self.put(made)
         return made

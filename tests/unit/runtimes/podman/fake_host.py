@@ -26,7 +26,7 @@ class FakeHost:
         parts = FakeAddresses(), self.names, FakeFiles(), veths, Mock(**SHARED_ONLY), None, FakePublished()
         self.containers = Containers(*cast(Any, parts))
         self.containers.files = Mock()
-        self.endpoint = veths.add(NAMESPACE, ADDRESS, wiring=Wiring(engine=PODMAN, engine_network=attachment))
+        self.endpoint = veths.add(NAMESPACE, ADDRESS, wiring=Wiring(engine=PODMAN, engine_key=attachment))
         self.containers.attachments.put(structs.replace(Attachment.of(self.endpoint), names=("web",)))
         self.names.put(NAMESPACE, "web", [self.endpoint.addresses[0].ip])
         self.connecting = Connecting(self.containers, Mock(), [], "tulle", lambda names: False)

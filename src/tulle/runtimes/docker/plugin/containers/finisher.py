@@ -81,7 +81,7 @@ class Finisher:
         siblings = [
             sibling
             for sibling in self._veths.endpoints.beside(endpoint.container)
-            if (record := self._networks.find(sibling.engine_network)) is not None and record.multicast
+            if (record := self._networks.find(sibling.docker_network_id)) is not None and record.multicast
         ]
         if len(siblings) > 1:
             await multicast_route.follow_default_route(siblings)

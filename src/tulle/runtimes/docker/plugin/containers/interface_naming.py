@@ -140,5 +140,5 @@ class InterfaceNaming:
 
     def _has_eth_names(self, endpoint: Endpoint) -> bool:
         """Whether an endpoint's network names its interfaces ``ethN``, as a bridge does."""
-        record = self._networks.find(endpoint.engine_network)
+        record = self._networks.find(endpoint.docker_network_id)
         return record is not None and record.eth_names and self._prefix == DEFAULT_PREFIX

@@ -46,7 +46,7 @@ class MappedAddresses:
         Docker does not say which container that is. So all hosts files are searched, the most likely
         first: of containers that do not run yet, from the latest event backwards.
         """
-        record = self._networks.find(endpoint.engine_network)
+        record = self._networks.find(endpoint.docker_network_id)
         if self._directory is None or endpoint.veth in self._corrected or not (record and record.own_ipam):
             return
         mapped, plain = _forms(endpoint.addresses[0].ip)

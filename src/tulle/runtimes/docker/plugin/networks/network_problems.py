@@ -55,7 +55,7 @@ def stray_containers(
     networks: Collection[ListedNetwork], records: NetworkRecords, endpoints: Iterable[Endpoint]
 ) -> list[Problem]:
     """The isolated networks with containers that started before the network was recovered."""
-    affected = {endpoint.engine_network for endpoint in endpoints if not endpoint.network.isolated}
+    affected = {endpoint.docker_network_id for endpoint in endpoints if not endpoint.network.isolated}
     affected &= {record.ident for record in records.all() if record.scope is Scope.ISOLATED}
     return [
         Problem(
@@ -74,7 +74,7 @@ def second_addresses(records: NetworkRecords, endpoints: Iterable[Endpoint]) -> 
     the host is no gateway, so Docker routes containers through docker_gwbridge.
     """
     routed = {record.ident for record in records.all() if record.routed}
-    if not any(endpoint.engine_network in routed for endpoint in endpoints):
+    if not any(endpoint.docker_network_id in routed for endpoint in endpoints):
         return []
     facts = (
         "with --no-dns, Docker containers have a second address for egress and `ports`, which no other host"

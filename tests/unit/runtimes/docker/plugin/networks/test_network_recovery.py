@@ -144,7 +144,7 @@ async def test_a_network_that_version_0_12_took_for_shared_is_repaired(
     (record,) = engine.known.all()
     assert (await engine.ours.of(record)).closed
     assert (list(subnets(engine)), engine.problems()) == (["shop"], [])
-    running = [SimpleNamespace(engine_network=record.ident, network=SHARED)]
+    running = [SimpleNamespace(docker_network_id=record.ident, network=SHARED)]
     problems = stray_containers(engine.reconciler.listed, engine.known, running)
     assert "may lack its isolation" in provoked_alone(Code.NETWORK_SPLIT, problems)
 
