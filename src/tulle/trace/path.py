@@ -28,7 +28,7 @@ from tulle.trace.facts import (
 
 @dataclass(frozen=True)
 class Silence:
-    """Why a host did not respond to the trace's requests, for example as it is too old, and what to do.
+    """Why a host did not respond to the trace's requests, for example as it runs Weave Net, and what to do.
 
     ``is_complete``: nothing at all came back from the host.
     """

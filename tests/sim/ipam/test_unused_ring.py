@@ -15,7 +15,7 @@ PAIRS = (PeerName(1), PeerName(2)), (PeerName(3), PeerName(4))
 
 
 class Pairs(Cluster):
-    """A link needs the handshake, and closes on an incompatible ring. ``old``: a host with version 0.12."""
+    """A link needs the handshake, and closes on an incompatible ring. ``old``: a host with Weave Net."""
 
     def __init__(self, seed: int = 0, old: int = 0) -> None:
         self.links = set(map(frozenset, PAIRS))

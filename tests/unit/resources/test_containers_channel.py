@@ -105,13 +105,13 @@ def test_claims_of_ephemeral_hosts_are_ignored() -> None:
     assert reader.claims_generation > before
 
 
-def test_a_host_without_containers_differs_from_an_older_version() -> None:
+def test_a_host_without_containers_differs_from_weave_net() -> None:
     reader, topology = channel(SECOND), {FIRST: PeerSummary(FIRST, "h1", 7, 1, None, ())}
     reader.known_peers(topology)
     assert not reader.reports(FIRST)
     deliver(channel(FIRST), reader)
     assert reader.reports(FIRST)
-    topology[FIRST] = PeerSummary(FIRST, "h1", 8, 1, None, ())  # it has restarted with 0.15
+    topology[FIRST] = PeerSummary(FIRST, "h1", 8, 1, None, ())  # it has returned to Weave Net
     assert not reader.reports(FIRST)
     topology.clear()
     assert reader.reports(FIRST)

@@ -61,7 +61,7 @@ class PortMappings:
                 self._published[veth] = _Publication(self._reachable(endpoint), ports)
                 for version, owned_table in self._tables_of(veth).items():
                     owned_table.expect(commands(veth, version, *self._published[veth]))
-                # That daemon may have stopped before this step, and 0.15 lacks it.
+                # That daemon may have stopped before this step.
                 self._veths.exempt_replies(endpoint, _container_side(ports))
 
     async def present(self, endpoint: Endpoint, ports: Sequence[Published]) -> None:

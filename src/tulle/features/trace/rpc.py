@@ -19,7 +19,7 @@ class TraceRpc:
         self._rpc, self._node, self.hosts = rpc, node, node.hosts
 
     def recorded_containers(self) -> list[ContainerRecord]:
-        """The gossiped containers, except the outdated records of hosts that were downgraded."""
+        """The gossiped containers, except the outdated records of hosts that have returned to Weave Net."""
         containers = self._node.containers
         return [
             record

@@ -4,12 +4,12 @@ Unknown versions and kinds come from newer peers, and are ignored. Sizes are byt
 
     every message       version 1 | kind 1 | attempt 8
     offer and answer    ... | public key 32 | candidates | signature 64 (only in version 3)
-    candidate           origin 1 | address 16 (4 in version 1) | port 2
+    candidate           origin 1 | address 16 | port 2
 """
 
 import struct
 from enum import IntEnum
-from ipaddress import IPv6Address, ip_address
+from ipaddress import IPv6Address
 from typing import NamedTuple
 
 import msgspec
@@ -19,18 +19,15 @@ from tulle.errors import BadMessage
 from tulle.membership.host_key import SIGNATURE_SIZE
 from tulle.mesh.peer_addresses import is_ipv6
 
-IPV4_ONLY, BOTH_FAMILIES, SIGNED = 1, 2, 3
-"""The versions of offers and answers. The other messages have version 1."""
+UNSIGNED, SIGNED = 2, 3
+"""The versions of offers and answers."""
+_OF_OTHER_KINDS = 1
+"""The version of the other messages."""
 KEY_SIZE = 32
 MAX_CANDIDATES = 16
 
 _HEAD = struct.Struct(">BBQ")
-_CANDIDATES = {
-    IPV4_ONLY: (struct.Struct(">B4sH"), 8),
-    BOTH_FAMILIES: (struct.Struct(">B16sH"), MAX_CANDIDATES),
-    SIGNED: (struct.Struct(">B16sH"), MAX_CANDIDATES),
-}
-"""The layout of a candidate, and their maximum number, by version."""
+_CANDIDATE = struct.Struct(">B16sH")
 
 
 class Origin(IntEnum):
@@ -51,7 +48,7 @@ class _KeyAndAddresses(msgspec.Struct, frozen=True):
     attempt: int
     key: bytes
     candidates: tuple[Candidate, ...]
-    version: int = IPV4_ONLY
+    version: int = UNSIGNED
     signature: bytes = b""
 
 
@@ -80,17 +77,16 @@ _OFFER, _ANSWER, _GO, _NUDGE = 1, 2, 3, 4
 
 
 def encode(message: Message) -> bytes:
-    """The message as bytes; version 1 has only the candidates with IPv4 addresses."""
     match message:
         case Offer() | Answer():
             kind = _OFFER if isinstance(message, Offer) else _ANSWER
             head = _HEAD.pack(message.version, kind, message.attempt)
-            candidates = _encode_candidates(message.candidates, message.version)
+            candidates = _encode_candidates(message.candidates)
             return head + message.key + candidates + message.signature
         case Go(attempt):
-            return _HEAD.pack(IPV4_ONLY, _GO, attempt)
+            return _HEAD.pack(_OF_OTHER_KINDS, _GO, attempt)
         case Nudge():
-            return _HEAD.pack(IPV4_ONLY, _NUDGE, 0)
+            return _HEAD.pack(_OF_OTHER_KINDS, _NUDGE, 0)
 
 
 def decode(data: bytes) -> Message | None:
@@ -99,43 +95,39 @@ def decode(data: bytes) -> Message | None:
         raise BadMessage("a rendezvous message is too short")
     version, kind, attempt = _HEAD.unpack_from(data)
     rest = data[_HEAD.size :]
-    if kind in (_OFFER, _ANSWER) and version in _CANDIDATES:
+    if kind in (_OFFER, _ANSWER) and version in (UNSIGNED, SIGNED):
         made = Offer if kind == _OFFER else Answer
         end = -SIGNATURE_SIZE if version == SIGNED else len(rest)
-        return made(attempt, rest[:KEY_SIZE], _decode_candidates(rest[:end], version), version, rest[end:])
-    if version != IPV4_ONLY or kind not in (_GO, _NUDGE):
+        return made(attempt, rest[:KEY_SIZE], _decode_candidates(rest[:end]), version, rest[end:])
+    if version != _OF_OTHER_KINDS or kind not in (_GO, _NUDGE):
         return None
     if rest:
         raise BadMessage("a rendezvous message is too long")
     return Go(attempt) if kind == _GO else Nudge()
 
 
-def _encode_candidates(candidates: tuple[Candidate, ...], version: int) -> bytes:
-    layout, limit = _CANDIDATES[version]
-    if version == IPV4_ONLY:
-        rows = [(origin, ip, port) for origin, (ip, port) in candidates if not is_ipv6(ip)]
-    else:
-        rows = [(origin, _mapped(ip), port) for origin, (ip, port) in candidates]
-    return b"".join(layout.pack(origin, ip_address(ip).packed, port) for origin, ip, port in rows[:limit])
+def _encode_candidates(candidates: tuple[Candidate, ...]) -> bytes:
+    rows = candidates[:MAX_CANDIDATES]
+    return b"".join(
+        _CANDIDATE.pack(origin, IPv6Address(_mapped(ip)).packed, port) for origin, (ip, port) in rows
+    )
 
 
-def _decode_candidates(data: bytes, version: int) -> tuple[Candidate, ...]:
+def _decode_candidates(data: bytes) -> tuple[Candidate, ...]:
     """The candidates after a key. Raises BadMessage."""
-    layout, limit = _CANDIDATES[version]
     rows = data[KEY_SIZE:]
-    if len(data) < KEY_SIZE or len(rows) % layout.size:
+    if len(data) < KEY_SIZE or len(rows) % _CANDIDATE.size:
         raise BadMessage("a rendezvous message ends in the middle")
-    if len(rows) > limit * layout.size:
+    if len(rows) > MAX_CANDIDATES * _CANDIDATE.size:
         raise BadMessage("a rendezvous message has too many addresses")
-    return tuple(_candidate(*row) for row in layout.iter_unpack(rows))
+    return tuple(_candidate(*row) for row in _CANDIDATE.iter_unpack(rows))
 
 
 def _candidate(origin: int, packed: bytes, port: int) -> Candidate:
     if origin not in (Origin.LOCAL, Origin.SEEN):
         raise BadMessage("an address of a rendezvous message has an unknown origin")
-    ip = ip_address(packed)
-    mapped = ip.ipv4_mapped if isinstance(ip, IPv6Address) else None
-    return Candidate(Origin(origin), UdpAddress(str(mapped or ip), port))
+    ip = IPv6Address(packed)
+    return Candidate(Origin(origin), UdpAddress(str(ip.ipv4_mapped or ip), port))
 
 
 def _mapped(ip: str) -> str:

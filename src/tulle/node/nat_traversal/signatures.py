@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from tulle.membership.channel import MembersChannel
 from tulle.membership.host_key import verify
 from tulle.mesh.peername import PeerName, name_bytes
-from tulle.node.nat_traversal.path_offers import BOTH_FAMILIES, SIGNED, Answer, Offer, encode
+from tulle.node.nat_traversal.path_offers import SIGNED, UNSIGNED, Answer, Offer, encode
 
 _CONTEXT = b"tulle rendezvous 3"
 
@@ -27,7 +27,7 @@ class OfferSignatures:
     @property
     def version(self) -> int:
         """The version of this host's offers."""
-        return BOTH_FAMILIES if self._members is None else SIGNED
+        return UNSIGNED if self._members is None else SIGNED
 
     def sign[Message: (Offer, Answer)](
         self, message: Message, peer: PeerName, offered_key: bytes = b""

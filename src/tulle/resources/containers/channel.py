@@ -74,7 +74,7 @@ class ContainersChannel(Replica):
     def reports(self, host: PeerName) -> bool:
         """Whether a host gossips its containers, or did until it became unreachable.
 
-        False for Weave Net. After a downgrade, the host's records are left, but out of date.
+        False for Weave Net. A host that has returned to it leaves records that are out of date.
         """
         record, current = self.host_record(host), self._topology.get(host)
         return record is not None and (current is None or current.uid in (0, record.uid))

@@ -23,7 +23,7 @@ class Member:
 
     def __init__(self, cluster: list[Member]) -> None:
         self.id, self._cluster = PeerName(len(cluster)), cluster
-        self.role, self.version = Role.PERMANENT, "0.12.0"
+        self.role, self.version = Role.PERMANENT, "0.17.0"
         self.connected, self.responds, self.has_left = True, True, False
         self.channel = NetworkChannel(self.id)
         hosts = SimpleNamespace(me=self.id, all=lambda: cluster, has_left=lambda peer: cluster[peer].has_left)
@@ -83,7 +83,7 @@ async def test_a_slow_holder_loses_the_lock(cluster: list[Member], monkeypatch: 
         ({}, False),
         ({"connected": False}, False),
         ({"connected": False, "role": Role.KEYLESS, "version": ""}, False),
-        ({"role": Role.KEYLESS, "version": "0.11.0"}, False),
+        ({"role": Role.KEYLESS, "version": "0.16.0"}, False),
         ({"role": Role.KEYLESS, "version": ""}, True),
         ({"role": Role.EPHEMERAL}, True),
         ({"connected": False, "has_left": True}, True),

@@ -10,8 +10,6 @@ from hypothesis import strategies as st
 from tulle.datapath.sleeve.commands import UdpAddress
 from tulle.errors import BadMessage
 from tulle.node.nat_traversal.path_offers import (
-    BOTH_FAMILIES,
-    IPV4_ONLY,
     MAX_CANDIDATES,
     Answer,
     Candidate,
@@ -33,19 +31,15 @@ def _candidates(ips: st.SearchStrategy[IPv4Address | IPv6Address], most: int) ->
     return st.lists(st.builds(Candidate, st.sampled_from(Origin), endpoints), max_size=most).map(tuple)
 
 
-_old = _candidates(st.ip_addresses(v=4), 8)
-_new = _candidates(st.ip_addresses(), MAX_CANDIDATES)
+_any_candidates = _candidates(st.ip_addresses(), MAX_CANDIDATES)
 _keys = st.binary(min_size=32, max_size=32)
 _messages: st.SearchStrategy[Message] = st.one_of(
-    *(
-        st.builds(kind, _numbers, _keys, candidates, st.just(version))
-        for kind in (Offer, Answer)
-        for candidates, version in ((_old, IPV4_ONLY), (_new, BOTH_FAMILIES))
-    ),
+    *(st.builds(kind, _numbers, _keys, _any_candidates) for kind in (Offer, Answer)),
     st.builds(Go, _numbers),
     st.just(Nudge()),
 )
 
+ENDPOINT = bytes.fromhex("00000000000000000000ffffc00002011a7f")
 OFFER = Offer(7, b"k" * 32, (Candidate(Origin.SEEN, UdpAddress("192.0.2.1", 6783)),))
 
 
@@ -57,27 +51,20 @@ def test_messages_survive_the_round_trip(message: Message) -> None:
 @given(st.binary(max_size=200), st.booleans())
 def test_any_bytes_are_parsed_or_raise_bad_message(data: bytes, of_this_version: bool) -> None:
     try:
-        decode(b"\x01" + data if of_this_version else data)
+        decode(b"\x02" + data if of_this_version else data)
     except BadMessage:
         return
 
 
 def test_messages_have_the_expected_bytes() -> None:
-    assert encode(OFFER) == bytes.fromhex("01010000000000000007") + b"k" * 32 + bytes.fromhex(
-        "01c00002011a7f"
-    )
+    assert encode(OFFER) == bytes.fromhex("02010000000000000007") + b"k" * 32 + b"\x01" + ENDPOINT
     assert encode(Nudge()) == bytes.fromhex("01040000000000000000")
-
-
-def test_the_first_version_has_no_ipv6_addresses() -> None:
-    six = Candidate(Origin.LOCAL, UdpAddress("2001:db8::7", 6783))
-    assert decode(encode(Offer(7, b"k" * 32, (six, *OFFER.candidates)))) == OFFER
 
 
 def test_a_truncated_message_is_refused() -> None:
     whole = encode(OFFER)
     for size in range(len(whole)):
-        if size != len(whole) - 7:
+        if size != len(whole) - 1 - len(ENDPOINT):
             with pytest.raises(BadMessage):
                 decode(whole[:size])
 
@@ -85,9 +72,9 @@ def test_a_truncated_message_is_refused() -> None:
 @pytest.mark.parametrize(
     ("data", "complaint"),
     [
-        (encode(OFFER) + b"\x01\xc0\x00\x02\x01\x1a\x7f" * MAX_CANDIDATES, "too many"),
+        (encode(OFFER) + (b"\x01" + ENDPOINT) * MAX_CANDIDATES, "too many"),
         (encode(Go(1)) + b"x", "too long"),
-        (encode(Offer(1, b"k" * 32, ())) + b"\x09\xc0\x00\x02\x01\x1a\x7f", "origin"),
+        (encode(Offer(1, b"k" * 32, ())) + b"\x09" + ENDPOINT, "origin"),
     ],
 )
 def test_invalid_messages_are_refused(data: bytes, complaint: str) -> None:
