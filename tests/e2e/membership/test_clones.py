@@ -12,6 +12,13 @@ from tulle.daemon.state.identity import machine_record, this_machine
 from tulle.host.state.store import STATE_FILE, Store
 from tulle.problems import Code
 
+SHORT_PROBATION = """import sys
+if "tulle.daemon" in sys.orig_argv:
+    from tulle.daemon.state import clones
+    from tulle.mesh import moves
+    moves.PROBATION, clones.MOVE_CHECK_INTERVAL = 2.0, 0.5
+"""
+
 
 def assert_traffic_flows(one: Host, two: Host, name: str = "new") -> None:
     client = one.container(name)
@@ -81,6 +88,22 @@ def test_a_clone_stays_out_while_its_original_restarts(lab: Lab) -> None:
     (clone.state / CLONE_FILE).unlink()
     clone.launch(one)
     lab.wait_connected([one, clone])
+
+
+def test_the_previous_machine_stops_after_a_completed_move(lab: Lab) -> None:
+    one, previous, moved = cloned(lab)
+    previous.stop()
+    (moved.directory / "sitecustomize.py").write_text(SHORT_PROBATION)
+    moved.daemon_wrapper = ["env", f"PYTHONPATH={moved.directory}"]
+    moved.launch(one)
+    wait_until(lambda: "the move to this machine is complete" in moved.log.read_text())
+    moved.stop()
+    moved.daemon_wrapper = []
+    moved.relaunch()
+    wait_until(lambda: "established" in moved.view("connections"), 60, "it is back")
+    previous.begin_launch(one)
+    refusal_of_clone(previous)
+    assert_traffic_flows(one, moved)
 
 
 def test_a_clone_that_starts_first_loses_when_its_original_returns(lab: Lab) -> None:
