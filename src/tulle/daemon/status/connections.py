@@ -1,7 +1,8 @@
 """Reports the connections of this host, and how peers without one are reached.
 
-The ``traversal`` of a direct path records its attempts, and is ``MET`` while the path works. The transports
-of a link are listed best first. The parameter ``path`` is this host's data path, not a path to a peer.
+The ``traversal`` of a direct path records its attempts, and is ``WORKING`` while the path works. The
+transports of a link are listed best first. The parameter ``path`` is this host's data path, not a path to
+a peer.
 """
 
 from collections.abc import Sequence
@@ -136,7 +137,7 @@ def direct_path_reports(node: Node, path: DataPath, now: float) -> list[DirectPa
 
 def _direct_path(node: Node, path: DataPath, view: DirectPathView, now: float) -> DirectPathReport:
     mesh = node.mesh
-    traversal, direct = view.traversal, view.traversal.path is Path.MET
+    traversal, direct = view.traversal, view.traversal.path is Path.WORKING
     encrypted, retry_at = mesh.config.password is not None, traversal.retry_at
     peer = mesh.peers().get(traversal.peer)
     short_id = peer.short_id if peer and direct else None

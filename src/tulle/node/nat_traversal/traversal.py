@@ -46,7 +46,7 @@ class Path(StrEnum):
 
     NONE = "relayed"
     TRYING = "trying"
-    MET = "direct"
+    WORKING = "direct"
     LOST = "lost"
 
 
@@ -82,8 +82,9 @@ class Traversal:
     attempt: int = 0  # the random id in all messages of the current exchange
     private: bytes = field(default=b"", repr=False)  # our private key for that exchange
     sent_at: float = -math.inf  # our last message
+    earliest_retry: float = -math.inf  # the limit for ``retry_soon``
     offer_accepted_at: float = -math.inf
-    works_since: float = math.inf  # when the path became MET
+    works_since: float = math.inf  # when the path became WORKING
     agreed: Agreed | None = None
     local: frozenset[UdpAddress] = frozenset()  # the peer's addresses in its own LAN
     reachable: bool = True  # over the mesh
@@ -104,7 +105,7 @@ class Traversal:
     def retry_soon(self, mono: float) -> None:
         """Send a message soon, but keep the minimum pause."""
         if self.step is RendezvousStep.NONE:
-            self.due = min(self.due, max(mono, self.sent_at + PAUSE_SECONDS))
+            self.due = min(self.due, max(mono, self.earliest_retry))
 
     @property
     def is_in_progress(self) -> bool:
@@ -114,10 +115,10 @@ class Traversal:
     def is_idle(self, mono: float) -> bool:
         """Whether there is a path that is not new and was not used for a while."""
         since = mono - IDLE_SECONDS
-        if self.path is Path.MET and self.works_since > since:
+        if self.path is Path.WORKING and self.works_since > since:
             return False
-        return self.path in (Path.MET, Path.LOST) and self.last_frame_at <= since
+        return self.path in (Path.WORKING, Path.LOST) and self.last_frame_at <= since
 
     def view(self) -> TraversalView:
-        waits = self.path is not Path.MET and self.due != math.inf
+        waits = self.path is not Path.WORKING and self.due != math.inf
         return TraversalView(self.peer, self.path, self.tries, self.reason, self.due if waits else None)

@@ -110,7 +110,7 @@ def test_direct_path_status_for_users(world: World, low: Host) -> None:
     world.run(4)
     (view,) = low.direct_paths.views()
     assert view.endpoint == UdpAddress("192.168.1.6", 6783)
-    assert view.traversal.path is Path.MET
+    assert view.traversal.path is Path.WORKING
     assert view.status is not None
     assert view.status.encrypted
     assert view.status.rtt is not None
