@@ -8,8 +8,8 @@ and without a daemon, containers use their own servers again.
 
 - The server: ``server``, ``udp``, ``tcp``, ``kept_sockets``.
 - Forwarding: ``upstream``, ``exchange``, ``fair_queue``, ``docker_relay``.
-- Installing the redirection: ``redirects``, ``redirect_setup``, ``redirect_scope``, ``container_resolvers``,
-  ``lease``, ``suffix_filter``, ``container_probes``.
+- Installing the redirection: ``redirects``, ``redirect_setup``, ``redirect_routes``, ``redirect_scope``,
+  ``container_resolvers``, ``lease``, ``suffix_filter``, ``container_probes``.
 - Redirected queries: ``redirected_queries``, ``original_destination``, ``search_domains``, ``service_names``,
   ``forwarders``.
 - The host's resolver: ``resolv_conf``, ``resolved``.

@@ -14,7 +14,7 @@ from pyroute2.netlink.rtnl.rtmsg import rtmsg
 from pyroute2.netlink.rtnl.tcmsg import tcmsg
 
 from tulle.host.containers.bridge import OPEN_PORT, TRANSPORT_PORT
-from tulle.host.dns import redirect_setup
+from tulle.host.dns import redirect_routes
 from tulle.host.firewall import marks
 from tulle.host.netlink import requests as netlink
 from tulle.host.netlink.encoding import Decoded, Response
@@ -50,9 +50,9 @@ REQUESTS = [
     netlink.find_bridge_entry(9, "76:6f:01:02:03:04"),
     netlink.own_namespace(),
     device._new_device("tulle-vxlan", 6784),
-    redirect_setup._loopback_route(netlink.NEWROUTE, 9),
-    *redirect_setup._routing_rules(netlink.NEWRULE, socket.AF_INET),
-    *redirect_setup._routing_rules(netlink.DELRULE, socket.AF_INET6),
+    redirect_routes._loopback_route(netlink.NEWROUTE, 9),
+    *redirect_routes._routing_rules(netlink.NEWRULE, socket.AF_INET),
+    *redirect_routes._routing_rules(netlink.DELRULE, socket.AF_INET6),
     *(rule.addition(100, 200, socket.AF_INET) for rule in marks.rules("tulle", 6784)),
 ]
 

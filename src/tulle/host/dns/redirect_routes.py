@@ -1,0 +1,157 @@
+"""The routes that a container needs for the redirection of its DNS queries (``redirect_setup``).
+
+nftables can redirect only a packet that has a route. So queries without one get a *last-resort* route.
+Queries over IPv6 also need a route to the host's DNS server, and one for replies to ::1.
+
+All functions work in the network namespace of the calling thread and raise OSError.
+"""
+
+import errno
+import os
+import socket
+from collections.abc import Sequence
+from dataclasses import replace
+from functools import cache
+from ipaddress import IPv4Network, IPv6Address, IPv6Network
+from pathlib import Path
+
+import msgspec
+
+from tulle.host.dns.redirect_rules import MARK, NO_ROUTE
+from tulle.host.dns.resolv_conf import read
+from tulle.host.netlink import requests as netlink
+from tulle.host.netlink import sysctl
+from tulle.host.netlink.keywords import RuleKeywords
+from tulle.host.netlink.own_interfaces import RESOLVER_6
+from tulle.host.netlink.requests import Request, Rtnl
+from tulle.host.netlink.rule_requests import TO_TABLE, UNREACHABLE, rule_request
+from tulle.networks.ipv6 import link_local_address
+
+_EVERYTHING: dict[int, IPv4Network | IPv6Network] = {
+    socket.AF_INET: IPv4Network("0.0.0.0/0"),
+    socket.AF_INET6: IPv6Network("::/0"),
+}
+_LAST_RESORT_TABLE = 6783
+_UNCHANGED = frozenset({errno.EEXIST, errno.ENOENT, errno.ESRCH, errno.EAFNOSUPPORT})
+"""Netlink errors to ignore: the route or rule is already as wanted, or the kernel has no IPv6."""
+
+
+class Interface(msgspec.Struct, frozen=True):
+    """A container's interface on the network.
+
+    ``bridge_mac`` is the MAC address of the host's bridge. ``resolv_conf`` is the container's file, if it is
+    known.
+    """
+
+    name: str
+    mac: str
+    bridge_mac: str
+    resolv_conf: Path | None = None
+
+
+def prepare_ipv6(interface: Interface) -> IPv6Address | None:
+    """Make the host's DNS server reachable over IPv6, and return the container's source address for it.
+
+    None if the container does not use IPv6. Docker turns IPv6 off on all interfaces but its own. It is turned
+    on here if the container uses IPv6 on another interface, or has only IPv6 DNS servers.
+    """
+    settings = f"ipv6/conf/{interface.name}"
+    disabled = sysctl.read(f"{settings}/disable_ipv6")
+    if disabled is None:  # no IPv6 on this machine, or with this MTU
+        return None
+    if disabled != "0":
+        if not (_uses_ipv6() or _has_only_ipv6_servers(interface.resolv_conf)):
+            return None
+        sysctl.write({f"{settings}/disable_ipv6": "0"})
+    with Rtnl() as rtnl:
+        index = socket.if_nametoindex(interface.name)
+        route = netlink.on_link_route(index, IPv6Network(RESOLVER_6))
+        neighbour = netlink.permanent_neighbour(index, RESOLVER_6, interface.bridge_mac)
+        rtnl.send([route, neighbour, _loopback_route(netlink.NEWROUTE, index)])
+    return link_local_address(interface.mac)
+
+
+def remove() -> None:
+    """Remove the routing rules and the route for ::1. The other routes end with their interface."""
+    rules = [request for family in _EVERYTHING for request in _routing_rules(netlink.DELRULE, family)]
+    with Rtnl() as rtnl:
+        rtnl.send([*rules, _loopback_route(netlink.DELROUTE)])
+
+
+def description() -> list[object]:
+    """What this module adds, for a fingerprint. Its ``repr`` must stay the same while the routes do."""
+    requests = [_loopback_route(0), *_routing_rules(0, socket.AF_INET), *_routing_rules(0, socket.AF_INET6)]
+    return [NO_ROUTE, *(replace(request, attributes=tuple(request.attributes)) for request in requests)]
+
+
+def _loopback_route(kind: int, link: int | None = None) -> Request:
+    """Accept replies to ::1 from our interface, like ``route_localnet`` for IPv4.
+
+    That is safe, as the kernel drops packets that arrive with this address. The metric identifies the route.
+    """
+    flags = netlink.CREATE | netlink.REPLACE if kind == netlink.NEWROUTE else 0
+    fields = {"family": socket.AF_INET6, "dst_len": 128, "table": netlink.LOCAL_TABLE, "type": netlink.LOCAL}
+    route = Request(kind, flags, fields, (), _UNCHANGED)
+    return netlink.extend_route(route, destination="::1", metric=_LAST_RESORT_TABLE, link=link)
+
+
+def _uses_ipv6() -> bool:
+    """Whether an interface other than the loopback has an IPv6 address."""
+    try:
+        lines = Path("/proc/thread-self/net/if_inet6").read_text().splitlines()
+    except FileNotFoundError:
+        return False
+    return any(line.split()[-1] != "lo" for line in lines)
+
+
+def _has_only_ipv6_servers(resolv_conf: Path | None) -> bool:
+    """Whether all DNS servers in a container's file have IPv6 addresses. The file can be anything."""
+    if resolv_conf is None:
+        return False
+    try:
+        return all(":" in server for server in read(resolv_conf, os.O_NOFOLLOW).servers)
+    except OSError:
+        return False
+
+
+def add_last_resort(interface: str, with_ipv6: bool) -> None:
+    """Send DNS queries that have no other route by ``interface``."""
+    index = socket.if_nametoindex(interface)
+    with Rtnl() as rtnl:
+        for family in _EVERYTHING if with_ipv6 else [socket.AF_INET]:
+            route = netlink.on_link_route(index, _EVERYTHING[family], table=_LAST_RESORT_TABLE)
+            if family == socket.AF_INET6 or not _add_with_loopback_source(rtnl, route):
+                rtnl.send([route])
+            rtnl.send(_routing_rules(netlink.NEWRULE, family))
+
+
+def _add_with_loopback_source(rtnl: Rtnl, route: Request) -> bool:
+    """Add the route with the source address ``NO_ROUTE``, so that only redirected queries get anywhere.
+
+    False if the loopback is down. Engines bring it up, so that is a namespace from ``ip netns add``.
+    """
+    try:
+        rtnl.send([netlink.extend_route(route, source=str(NO_ROUTE))])
+    except OSError as error:
+        if error.errno != errno.EINVAL:
+            raise
+        return False
+    return True
+
+
+@cache
+def _routing_rules(kind: int, family: int) -> Sequence[Request]:
+    """Send DNS queries to the last-resort table, after all other rules (the kernel's last is 32767).
+
+    The first rule keeps the daemon's own queries (``MARK``) from taking that route.
+    """
+    dns = RuleKeywords(destination_ports="53:53", table=_LAST_RESORT_TABLE, priority=32769)
+    return [
+        rule_request(kind, family, UNREACHABLE, _UNCHANGED, mark=MARK, priority=32768),
+        rule_request(
+            kind, family, TO_TABLE, _UNCHANGED, **RuleKeywords(ip_protocol=socket.IPPROTO_UDP) | dns
+        ),
+        rule_request(
+            kind, family, TO_TABLE, _UNCHANGED, **RuleKeywords(ip_protocol=socket.IPPROTO_TCP) | dns
+        ),
+    ]
