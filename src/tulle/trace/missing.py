@@ -3,8 +3,7 @@
 from collections.abc import Sequence
 
 from tulle.mesh.peer_addresses import parse_ip_address
-from tulle.trace.facts import DnsAnswer, Found, Hop, Location, Status, Step, Trace
-from tulle.trace.path import End
+from tulle.trace.facts import Found, Hop, Status, Step, Trace
 
 
 def missing(text: str, found: Found, hops: Sequence[Hop], similar: Sequence[str] = ()) -> Trace:
@@ -35,36 +34,6 @@ def missing(text: str, found: Found, hops: Sequence[Hop], similar: Sequence[str]
     broken = (hop for hop in hops if hop.problem)
     steps += [_step(f"{hop.at} → {hop.to}", "unknown", hop.problem, hop.advice) for hop in broken]
     return Trace(reached=False, steps=steps)
-
-
-def outside(start: Location, name: str, found: DnsAnswer, path: Sequence[Step] = ()) -> Trace:
-    """The destination is an external DNS name, so only DNS is tested. ``path``: the steps through an
-    egress gateway, if there is one.
-    """
-    here = End(start)
-    if found.addresses:
-        steps = [
-            here.step("ok", f"finds the name {name}: {', '.join(found.addresses)}"),
-            *(path or [_step(name, "unknown", "is outside the cluster, so the path to it is not tested")]),
-        ]
-    elif found.silent:
-        steps = [here.step("problem", f"does not find the name {name}: {silent(found)}", correct(start))]
-    else:
-        outcome = "does not exist" if found.answered else "gets no answer from DNS"
-        steps = [here.step("problem", f"the name {name} {outcome}", f"ask another DNS server about {name}")]
-    if not found.addresses:  # the query is egress too
-        steps += path
-    return Trace(reached=False, steps=steps, start=start)
-
-
-def silent(found: DnsAnswer) -> str:
-    """The text that says which of a host's upstream DNS servers do not answer."""
-    return f"the DNS server {', '.join(found.silent)} does not answer"
-
-
-def correct(start: Location) -> str:
-    """The advice for a silent DNS server. Engines copy the host's servers only when a container starts."""
-    return f"correct /etc/resolv.conf on {start.host}, and then restart the containers there"
 
 
 def _step(location: str, status: Status, text: str, advice: str = "") -> Step:

@@ -7,8 +7,9 @@ import msgspec
 import pytest
 
 from tulle.trace.diagnosis import diagnose
+from tulle.trace.external_name import external_name
 from tulle.trace.facts import DnsAnswer, Found, Hop, Interface, Location, Replies, Sightings, Trace
-from tulle.trace.missing import missing, outside
+from tulle.trace.missing import missing
 from tulle.trace.path import End, Silence, TracedPath
 
 WEB = Location(peer="1", host="h1", name="web", container="netns:web", address="10.32.0.1", names=["web.t."])
@@ -278,7 +279,7 @@ def test_missing_endpoints_are_diagnosed() -> None:
     assert [step.status for step in absent.steps] == ["problem", "unknown"]
     assert "all addresses" in missing("db", Found(full=True), []).steps[1].text
     dead = DnsAnswer(server="10.0.0.1", answered=True, silent=["192.0.2.1"])
-    assert "DNS server 192.0.2.1 does not answer" in outside(WEB, "example.org", dead).steps[0].text
+    assert "DNS server 192.0.2.1 does not answer" in external_name(WEB, "example.org", dead).steps[0].text
 
 
 def test_the_advice_has_the_name_that_docker_knows() -> None:

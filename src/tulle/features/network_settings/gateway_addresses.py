@@ -1,12 +1,12 @@
-"""Lets containers reach their host at their network's gateway address, as on Docker's bridges, and reports a
-configured gateway that no container has.
+"""Lets containers reach their host at their network's gateway address, as on Docker's bridges.
 
 On Docker's own networks, the first address of the subnet is the host, and containers reach its services
 there. For each such address (``Network.host_address``) with containers on this host, a local route over the
 bridge makes it an address of the host. Containers have a permanent neighbour entry for it, so each reaches
-its own host. An address gets no local route if the host already has another route to it. The exception is a
-route through a router to a network larger than the subnet, such as a VPN's. The routes are removed with the
-bridge.
+its own host. The routes are removed with the bridge.
+
+An address that the host already uses elsewhere gets no local route: it may be a machine on the LAN. A route
+through a router to a network larger than the subnet, such as a VPN's 172.16.0.0/12, is no such use.
 """
 
 import asyncio
@@ -18,8 +18,6 @@ from tulle.host.concurrency.checks import Check
 from tulle.host.netlink import route_conflicts
 from tulle.host.netlink.reserved_subnets import set_local_addresses
 from tulle.networks.endpoints import Change
-from tulle.networks.network import Network
-from tulle.problems import Code, Problem
 
 INTERVAL = 5.0
 """Seconds between two comparisons while there are such addresses, because other processes may change
@@ -39,28 +37,6 @@ class GatewayAddresses(Feature):
     def endpoint_changed(self, change: Change) -> None:
         if self._wanted() != self._addresses:
             self._check.request()
-
-    def problems(self) -> list[Problem]:
-        return [
-            Problem(
-                Code.DEFAULT_GATEWAY_MISSING,
-                f"containers on the network {network.name} have the default gateway {network.gateway}, but no"
-                " container has this address",
-                "start the router, or create the network without a gateway, so that each host is the gateway",
-            )
-            for network in self._endpoints.networks()
-            if network.gateway and not network.internal and self._lacks_router(network)
-        ]
-
-    def _lacks_router(self, network: Network) -> bool:
-        """Whether no container on any host has the network's gateway address.
-
-        Other hosts announce most addresses only with their DNS names, so without DNS the result is False.
-        """
-        address, names = IPv4Address(network.gateway), self._core.names
-        if not names.domain or self._endpoints.with_address(address):
-            return False
-        return not (self._core.networks.channel.hosts.holder(network, address) or names.last_holder(address))
 
     def _wanted(self) -> dict[IPv4Address, IPv4Network]:
         """Each address with the subnet of its network."""

@@ -41,8 +41,9 @@ from tulle.report.schema import Report, nicknames
 from tulle.trace.ambiguity import other_meanings
 from tulle.trace.diagnosis import host_network_note, service_note
 from tulle.trace.external import from_underlay_address, from_vpn_client, through_gateway, to_underlay_address
+from tulle.trace.external_name import external_name
 from tulle.trace.facts import Found, Location, Step, Trace
-from tulle.trace.missing import missing, outside
+from tulle.trace.missing import missing
 from tulle.trace.path import End, TracedPath
 
 
@@ -250,7 +251,7 @@ class _Run:
             raise UserError(f"{name} is outside the cluster; name a container that should find it")
         query = NameQuery(address=start.address, name=f"{name.rstrip('.')}.")
         found = await self._rpc.call(start.peer, requests.NAMES, query, LOOKUP_TIMEOUT)
-        return outside(
+        return external_name(
             start, name, found, await self._egress_steps([start], min(found.addresses, default=""))
         )
 
