@@ -1,9 +1,11 @@
 """Gives all ranges of this peer to another peer when the host leaves.
 
-Several hosts may leave concurrently and hand their ranges to each other. A leaving host passes on whatever it
-receives, but not to peers that were seen to give everything away too. It stays until the others have sent a
-ring that includes its handover. That ring contains whatever they gave it before, and they give it nothing
-afterwards. The wait ends after ``CONFIRM_TIMEOUT``, but each further handover restarts that timeout.
+Several hosts may leave concurrently, and hand their ranges to each other. So a leaving host does this:
+
+1. It gives its ranges to a peer that it has not seen leaving. It passes on ranges that arrive later too.
+2. It waits until each peer has sent a ring that shows the handover. Such a ring has all ranges that the peer
+   has given to this host, and the peer will give it no more.
+3. It stops waiting ``CONFIRM_TIMEOUT`` after its last handover.
 
 A ring *entry* is one range with its owner and version; its ``token`` is the range's first address.
 """
@@ -86,7 +88,7 @@ class Handover:
         earlier = {entry.token: entry for entry in before.entries}
         for entry in self._owned.ring.entries:
             was = earlier.get(entry.token, entry)
-            # A version jumps by this much only if the owner has left or was removed: it confirms nothing.
+            # Such a jump means that the previous owner has left or was removed, so stop waiting for it.
             if was.peer != entry.peer and entry.version - was.version >= TAKEOVER_STEP:
                 self._departed.add(was.peer)
                 self._unconfirmed_entries.pop(entry.token, None)

@@ -1,9 +1,12 @@
-"""The queue of the requests (``port_claims``) for one published port.
+"""Decides who gets a published port if several ask for it: their requests form a queue.
 
-A port belongs to one name. Another name that asks for it, in any form that overlaps, takes the next place in
-a queue, and gets the port when the names before it are gone. If two sides of a partition gave one place to
-different names, the first in the alphabet comes first, on all hosts. Two Compose projects' services with one
-name queue like two names. A backend without a project joins any project.
+A request (``port_claims``) is for the containers with one DNS name. It comes from their label, or from a
+*setting*, which ``tulle port add`` stores. If ``web`` publishes ``80``, and later ``blog`` publishes
+``192.0.2.1:80``, the two ports overlap. So ``web`` has place 0 and ``blog`` place 1, which gets the port when
+``web`` is gone. If two sides of a partition gave one place to different names, the alphabet decides.
+
+Replicas share their place. The same name in another Compose project is a rival, but a container without a
+project is a replica of any container with its name.
 
 A port stays with its Compose project while that has no backend (``containers.port_owners``). The requests of
 other projects have the place ``WAITING``, which is not in the queue.
@@ -46,12 +49,15 @@ def queued(
     """
     port, replica_places, rival_places = wanted.port, [], []
     for request, entries in _requests(port, catalog, settings):
-        # A rival has another name, or the same name in another Compose project.
-        if request.name != wanted.name or (project and all(e.project not in ("", project) for e in entries)):
+        if request.name != wanted.name or _are_of_other_projects(entries, project):
             rival_places.append(request.place)
         elif request.port._replace(affinity=port.affinity) == port:  # the same port, apart from affinity
             replica_places.append(request.place)
     return wanted._replace(place=min(replica_places, default=max(rival_places, default=-1) + 1))
+
+
+def _are_of_other_projects(entries: Iterable[InQueue], project: str) -> bool:
+    return bool(project) and all(entry.project and entry.project != project for entry in entries)
 
 
 def _requests(

@@ -13,9 +13,9 @@ from tulle.sim.world import World
 
 @dataclass(frozen=True, slots=True)
 class Operation:
-    """An event at one moment. ``is_check``: the following steps depend on it.
+    """An event at one moment. Hosts are given by their numbers.
 
-    Hosts are given by their numbers.
+    ``is_check`` marks the operations in ``checks``, which assert something. Shrinking never removes them.
     """
 
     is_check: ClassVar[bool] = False
@@ -317,7 +317,7 @@ class LaunchMany(Operation):
 class LaunchChosen(Operation):
     """A container starts with an address that its user chose: the last free address of the host's ranges.
 
-    ``apart``: instead with any address of a new subnet, a /28 in these ranges.
+    ``apart``: instead with any address of a new subnet, the /28 before the one that contains this address.
     """
 
     host: int
@@ -350,7 +350,7 @@ class End(Operation):
 
 @dataclass(frozen=True, slots=True)
 class Traffic(Operation):
-    """From now on, containers of two hosts ping each other while the histories' ``Monitor`` runs."""
+    """From now on, containers of two hosts ping each other. ``stress.histories.monitor`` sends the pings."""
 
     one: int
     other: int

@@ -86,7 +86,8 @@ def _attachments(records: Sequence[Record]) -> Iterator[Save]:
 def _host_names(records: Sequence[Record]) -> Iterator[Save]:
     """Until 0.10, the DNS names of all other hosts were one list, saved periodically or at a clean stop.
 
-    Later releases delete such lists. So a list is newer than any record of today's kind, and replaces them.
+    Later releases delete the list when they start. So if both forms exist, an old release has run last, and
+    its list replaces the records of today's kind.
     """
     lists, ipv6 = [], {}
     for kind, key, value in records:
@@ -112,5 +113,5 @@ def _host_names(records: Sequence[Record]) -> Iterator[Save]:
 
 
 def _container_ports(records: Sequence[Record]) -> Iterator[Save]:
-    """0.5 stored the ports of running containers by their veths, which have ended with a reboot since."""
+    """Delete the ports that 0.5 stored by veth. Skipping releases needs a reboot, which removes veths."""
     return (Save(kind, key, None) for kind, key, _ in records if kind == _PORTS)

@@ -1,7 +1,8 @@
-"""Attaches tulle's programs to a host-side veth: as tc filters, or with TCX if the veth was moved there.
+"""Attaches tulle's programs to a host-side veth, by default as tc filters.
 
-The filters need the qdisc ``clsact``, which takes the place of the qdisc ``ingress``. TCX (Linux 6.6) needs
-none, so another tool can create that qdisc. All functions block, and raise OSError.
+Filters need the qdisc ``clsact``, which excludes the qdisc ``ingress``. If another tool needs that qdisc,
+``move_to_tcx`` attaches the programs with TCX (Linux 6.6) instead, which needs no qdisc. The veth then keeps
+TCX. All functions block, and raise OSError.
 """
 
 from contextlib import suppress

@@ -19,8 +19,8 @@ from tulle.host.nftables.commands import Rule as Rule
 from tulle.host.nftables.commands import Set as Set
 from tulle.host.nftables.expressions import HAS_SOCKET, Expression, field, put
 from tulle.host.nftables.nfnetlink import FAMILIES, GETTABLE, TABLE, Message, NftSocket, text_of
+from tulle.host.nftables.set_elements import boundary as boundary
 from tulle.host.nftables.set_elements import expiring_address as expiring_address
-from tulle.host.nftables.set_elements import limit_of as limit_of
 from tulle.host.nftables.set_elements import parse_networks as parse_networks
 
 

@@ -113,7 +113,7 @@ class OwnedTable:
         self._rule_count = 0
         """The number of rules that the table should have. With 0, it is not compared."""
         self._members: dict[str, set[tuple[int, bool]]] = {}
-        """What each named set should contain. ``nft.limit_of`` turns an element into such a pair: its value,
+        """What each named set should contain. ``nft.boundary`` turns an element into such a pair: its value,
         and False if it only marks the end of an interval."""
         self._reference: _Listing | None = None
         self._intact_at = b""
@@ -257,7 +257,7 @@ class OwnedTable:
                     self._members[name] = set()
             elif (members := self._members.get(name)) is not None:
                 change = members.difference_update if message.kind == DELSETELEM else members.update
-                change(map(nft.limit_of, nfnetlink.members_in(message)))
+                change(map(nft.boundary, nfnetlink.members_in(message)))
 
     def _read(self, kernel: NftSocket) -> _Listing:
         listing = _Listing(kernel.rules(self._family_id, self._name))
@@ -283,7 +283,7 @@ class OwnedTable:
             return "had other rules"
         self._reference = listing
         for name, members in self._members.items():
-            if set(map(nft.limit_of, kernel.members(self._family_id, self._name, name))) != members:
+            if set(map(nft.boundary, kernel.members(self._family_id, self._name, name))) != members:
                 return f"had other elements in the set {name}"
         self._intact_at = generation
         return ""

@@ -14,9 +14,9 @@ from tulle.host.nftables.nfnetlink import element, key_of
 
 _FLAGS, _TIMEOUT, _EXPIRATION, _USERDATA = 3, 4, 5, 6  # NFTA_SET_ELEM_* in linux/netfilter/nf_tables.h
 _ENDS = number(_FLAGS, 1)
-"""This element is the first value behind an interval."""
-_OPEN = attribute(_USERDATA, bytes.fromhex("010401000000"))
-"""For nft: this interval contains all higher values."""
+"""Marks an element as the end of an interval: its value is the first that the interval does not contain."""
+_OPEN = attribute(_USERDATA, bytes.fromhex("01 04 01000000"))
+"""Tells the command nft that an interval has no end. The bytes: type (flags), length, and that flag."""
 
 
 def encode_elements(nft_set: Set, kind: Type) -> list[bytes]:
@@ -44,13 +44,12 @@ def _expiring(member: Any, kind: Type, default_timeout: int) -> bytes:
 def _intervals(networks: Iterable[IPv4Network | IPv6Network]) -> list[bytes]:
     """Disjoint networks as set elements: one at each first address, and one with ``_ENDS`` after each last
     address. If two elements have the same value, the kernel expects the end first."""
-    members, first = [], True
+    members: list[bytes] = []
     for network in sorted(networks, key=lambda subnet: int(subnet.network_address)):
         start, end = int(network.network_address), int(network.broadcast_address) + 1
         size = network.max_prefixlen // 8
-        if first and start:
+        if start and not members:  # like nft, mark the gap before the first interval with an end at zero
             members.append(element(bytes(size)) + _ENDS)
-        first = False
         is_open = end == 1 << network.max_prefixlen
         members.append(element(network.network_address.packed) + (_OPEN if is_open else b""))
         if not is_open:
@@ -58,7 +57,7 @@ def _intervals(networks: Iterable[IPv4Network | IPv6Network]) -> list[bytes]:
     return members
 
 
-def limit_of(member: bytes) -> tuple[int, bool]:
+def boundary(member: bytes) -> tuple[int, bool]:
     """The value of a set element, and False if that element only marks the end of an interval."""
     return int.from_bytes(key_of(member), "big"), _FLAGS not in dict(attributes(member))
 
@@ -71,9 +70,9 @@ def expiring_address(member: bytes) -> Expression:
 
 def parse_networks(members: Iterable[bytes]) -> frozenset[IPv4Network]:
     """The networks in the kernel's elements of an interval set."""
-    limits = sorted(map(limit_of, members))
+    boundaries = sorted(map(boundary, members))
     found: list[IPv4Network] = []
-    for (start, begins), (end, _) in pairwise([*limits, (1 << 32, False)]):
+    for (start, begins), (end, _) in pairwise([*boundaries, (1 << 32, False)]):
         if begins:
             found += summarize_address_range(IPv4Address(start), IPv4Address(end - 1))
     return frozenset(found)

@@ -4,7 +4,7 @@ A unit is what is encrypted (sealed) or decrypted (opened) in one call. Each dat
 """
 
 from tulle.host.sleeve.datagram_format import HEADER
-from tulle.host.sleeve.sendmsg import COUNT
+from tulle.host.sleeve.sendmsg import MAX_MESSAGES
 from tulle.host.sockets.msghdr import Vectors, room
 
 BUFFER = 80_000
@@ -42,7 +42,7 @@ class Opened:
     """The buffer for decrypted units. They stay until ``clear``."""
 
     def __init__(self) -> None:
-        self._room = room(COUNT * BUFFER)
+        self._room = room(MAX_MESSAGES * BUFFER)
         self._used = 0
 
     def take(self, size: int) -> memoryview:
@@ -63,13 +63,13 @@ class SealBuffers:
 
     def __init__(self) -> None:
         self.opened = Opened()
-        self._places = [room(BUFFER) for _ in range(COUNT)]
+        self._places = [room(BUFFER) for _ in range(MAX_MESSAGES)]
         self._next = 0
         self._layouts: dict[tuple[int, int], Layout] = {}
 
     def place(self) -> memoryview:
-        """A buffer for encrypted units; it is reused after ``sendmsg.COUNT`` other calls."""
-        self._next = (self._next + 1) % COUNT
+        """A buffer for encrypted units; it is reused after ``sendmsg.MAX_MESSAGES`` other calls."""
+        self._next = (self._next + 1) % MAX_MESSAGES
         return self._places[self._next]
 
     def layout(self, source: memoryview, chunk: int) -> Layout:

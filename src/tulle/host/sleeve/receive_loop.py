@@ -7,15 +7,15 @@ from typing import Protocol
 
 from tulle.datapath.sleeve.commands import UdpAddress
 from tulle.host.sleeve.batch import Batch
-from tulle.host.sleeve.sendmsg import COUNT
+from tulle.host.sleeve.sendmsg import MAX_MESSAGES
 from tulle.host.sleeve.tap import PAUSE
 from tulle.host.sleeve.udp import UdpSocket
 
 _MAX_READS = 16
-"""Limit for reads in a row, of up to 64 KB each; then the daemon continues with other work."""
+"""Limit for single reads in a row; then the daemon continues with other work."""
 
 _MAX_SMALL = 2048
-"""Bytes received together; small frames and messages have fewer."""
+"""Bytes. A larger read is bulk traffic, so the next reads are batched."""
 
 _MAX_TINY = 256
 """Bytes of a datagram with one or two small frames."""
@@ -38,7 +38,7 @@ class ReceiveLoop:
     def __init__(self, socket: UdpSocket, handler: DatagramHandler) -> None:
         self._socket = socket
         self._handler = handler
-        self._batches = [Batch() for _ in range(COUNT)]
+        self._batches = [Batch() for _ in range(MAX_MESSAGES)]
         self._bulk = False
         """Whether large reads arrive, so that the next ones are batched."""
         self._last_read = 0.0
@@ -46,8 +46,8 @@ class ReceiveLoop:
     def receive(self) -> bool:
         """Read what waits, up to a limit. Returns True after one tiny datagram that arrived after a pause.
 
-        In this case the socket was not read again, so that a reply to it in the TAP device is transported
-        first.
+        Such a datagram is probably a request. The caller then forwards the container's reply from the TAP
+        device before it reads this socket again.
         """
         now = time.monotonic()
         pause, self._last_read = now - self._last_read, now
@@ -86,16 +86,11 @@ class ReceiveLoop:
         return False
 
     def _receive_many(self) -> bool:
-        """Read datagrams in batches, with the highest throughput. Returns False if none is large."""
-        batches, bulk = self._batches, False
-        for _ in range(_MAX_READS // COUNT):
-            some = self._socket.receive([batch.room for batch in batches])
-            for batch, (size, stride, source) in zip(batches, some, strict=False):
-                if size:
-                    batch.filled(size, stride)
-                    self._handler.take(batch, source)
-                bulk = bulk or size > _MAX_SMALL
-            self._handler.release_buffers()
-            if len(some) < len(batches):
-                break
-        return bulk
+        """Read with one system call, for the highest throughput. Returns False if no read is large."""
+        reads = self._socket.receive([batch.room for batch in self._batches])
+        for batch, (size, stride, source) in zip(self._batches, reads, strict=False):
+            if size:
+                batch.filled(size, stride)
+                self._handler.take(batch, source)
+        self._handler.release_buffers()
+        return any(size > _MAX_SMALL for size, _, _ in reads)

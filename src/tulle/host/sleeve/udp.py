@@ -156,7 +156,7 @@ class UdpSocket:
         self, pieces: Vectors, count: int, length: int, together: int, endpoint: UdpAddress, local: str = ""
     ) -> None:
         """Send ``count`` datagrams of ``length`` bytes (the last may be shorter). Each has two ``pieces``, a
-        header and a body. They are queued until ``flush``, or until ``sendmsg.COUNT`` others wait.
+        header and a body. They are queued until ``flush``, or until ``sendmsg.MAX_MESSAGES`` others wait.
 
         ``together`` of them were encrypted as one unit, and are sent in one call if possible, so that they
         are also received in one. Datagrams that the kernel refuses are lost.
@@ -209,14 +209,14 @@ class UdpSocket:
 
     def _send_failed(self, problem: int, post: QueuedData) -> None:
         """Send the datagrams one by one if the interface cannot split them, or the source address is gone."""
-        size = sum(map(len, post.pieces.pieces[post.first : post.first + post.number]))
-        datagrams = -(-size // post.length) if post.length else 1
+        size = sum(map(len, post.pieces.pieces[post.first : post.first + post.buffer_count]))
+        datagrams = -(-size // post.segment_size) if post.segment_size else 1
         lost_source = post.local and problem in _SOURCE_ERRORS
         if not lost_source and (problem != errno.EIO or datagrams == 1):
             self.unsent += datagrams
             return
-        each = post.number // datagrams
-        for first in range(post.first, post.first + post.number, each):
+        each = post.buffer_count // datagrams
+        for first in range(post.first, post.first + post.buffer_count, each):
             self.send((post.pieces.join(first, each),), post.endpoint, local=post.local)
 
     def _configure(self) -> None:

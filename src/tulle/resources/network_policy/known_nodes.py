@@ -1,8 +1,11 @@
 """Decides what an ``ipBlock`` of a Kubernetes NetworkPolicy means for the addresses of nodes.
 
-Users know a node by its ``InternalIP``. But it connects to pods from its address on the pod network, and most
-of its services listen on all its addresses. So the ``InternalIP`` also decides for the addresses that tulle
-adds. Other addresses of a node, such as a virtual IP, are ordinary addresses.
+Users know a node by its ``InternalIP``. But it connects to pods from its address on the pod network, which
+tulle adds, and most of its services listen there too. So a block matches that address if it contains the
+node's ``InternalIP``, and an egress block only then. Other addresses of a node, such as a virtual IP, are
+ordinary addresses.
+
+``with_prefix`` gives the IPv6 address that corresponds to an IPv4 address of the pod network.
 """
 
 from collections.abc import Mapping, Sequence
@@ -21,8 +24,10 @@ _MAX_CACHED = 256
 
 
 class KnownNodes:
-    """The nodes at one time. ``own_ips``: the ``InternalIP``s of this node. ``reserved``: the subnets in
-    which all addresses of this node are tulle's.
+    """The nodes at one time. ``own_ips``: the ``InternalIP``s of this node.
+
+    ``reserved``: the subnets from which tulle adds addresses to this node. ``translation`` uses them to tell
+    those addresses from the node's others.
 
     Each result takes a pass over all nodes, and many namespaces have the same blocks, so results are cached.
     """

@@ -154,7 +154,7 @@ def test_a_short_last_datagram_of_another_sender_is_not_mixed_in() -> None:
 
 def test_an_interface_that_cannot_segment_gets_datagrams_one_by_one(kernel: Kernel) -> None:
     def refuse_to_cut(post: QueuedData) -> None:
-        if post.length:
+        if post.segment_size:
             kernel.out._send_failed(errno.EIO, post)
         else:
             really(post)

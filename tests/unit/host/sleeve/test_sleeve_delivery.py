@@ -9,7 +9,7 @@ from tulle.datapath.sleeve.commands import SetPeerNames
 from tulle.datapath.tables import ShortId
 from tulle.host.sleeve.buffers import SealBuffers
 from tulle.host.sleeve.segmentation import packets
-from tulle.host.sleeve.sendmsg import COUNT
+from tulle.host.sleeve.sendmsg import MAX_MESSAGES
 from tulle.host.sleeve.sleeve import Sleeve
 from tulle.host.sleeve.vnet_header import PREFIX, VNET, read_tap_header, read_vnet
 from tulle.mesh.peername import PeerName
@@ -117,7 +117,7 @@ def test_a_plain_frame_gets_its_source_and_destination(sleeve: Sleeve, tap: Tap)
 def test_frames_read_together_have_separate_buffers(sleeve: Sleeve, tap: Tap) -> None:
     """Even when they are more than there is room for, since some came in parts in earlier turns."""
     opened = SealBuffers().opened
-    frames = [tap_frame(bytes([number]) * 60_000) for number in range(2 * COUNT)]
+    frames = [tap_frame(bytes([number]) * 60_000) for number in range(2 * MAX_MESSAGES)]
     for frame in frames:
         place = opened.take(len(frame))
         place[:] = frame
