@@ -148,7 +148,7 @@ def test_files_outside_the_mounts_are_found_whatever_the_image(
 
 
 def test_only_the_files_that_the_user_has_seen_stay_behind(shop: Shop) -> None:
-    shop.written = ["/root/.history"]
+    shop.written = ["/srv/.history"]
     shop.on_stop = lambda: shop.written.append("/store/snapshot")
     move = shop.check()
     with pytest.raises(UserError, match=r"would not move: /store/snapshot\. "):
