@@ -28,7 +28,14 @@ from tulle.host.containers.endpoint_events import Subscriber
 from tulle.host.containers.existing_veths import list_endpoints
 from tulle.host.containers.netns_lookup import find_container
 from tulle.host.containers.veth import VethConfig, Wiring
-from tulle.host.dns import container_probes, fair_queue, redirect_rules, redirected_queries, redirects
+from tulle.host.dns import (
+    container_probes,
+    fair_queue,
+    redirect_rules,
+    redirect_setup,
+    redirected_queries,
+    redirects,
+)
 from tulle.host.dns.container_probes import ContainerProbes
 from tulle.host.dns.fair_queue import MAX_PENDING
 from tulle.host.dns.redirect_rules import MARK, TABLE
@@ -519,6 +526,8 @@ def test_rules_that_another_process_removed_are_restored(
     asks(ENGINES)
     with other_server(container, ENGINES, OWN):
         serve(work)
+    container.inside(redirect_setup.remove)
+    assert container.run("sysctl", "-n", "net.ipv4.conf.all.route_localnet").stdout == "0\n"
 
 
 @pytest.mark.parametrize("transport", ["+notcp", "+tcp"])
