@@ -8,7 +8,7 @@ A request (``port_claims``) is for the containers with one DNS name. It comes fr
 Replicas share their place. The same name in another Compose project is a rival, but a container without a
 project is a replica of any container with its name.
 
-A port stays with its Compose project while that has no backend (``containers.port_owners``). The requests of
+A Compose project keeps its port even while it has no backend (``containers.port_owners``). The requests of
 other projects have the place ``WAITING``, which is not in the queue.
 """
 
@@ -36,7 +36,10 @@ def queue_of(port: Port, catalog: PortCatalog, settings: Iterable[PublishedPort]
 
 
 def first_project(queue: Sequence[InQueue]) -> str:
-    """The Compose project whose containers get the port; "" if they have none."""
+    """The Compose project whose containers get the port; "" if they have none.
+
+    Replicas without a project sort first, so the first entry alone does not tell.
+    """
     return next((entry.project for entry in queue if entry.project and entry.name == queue[0].name), "")
 
 
@@ -68,10 +71,16 @@ def _requests(
     for overlapping in filter(port.overlaps, catalog.ports):
         for request, candidates in catalog.requests(overlapping).items():
             if request.place != WAITING:
-                states = (
-                    (each.project or "", each.ready and each.origin not in failed) for each in candidates
-                )
-                yield request, [InQueue(request.place, request.name, *state) for state in states]
+                entries = [
+                    InQueue(
+                        request.place,
+                        request.name,
+                        project=backend.project or "",
+                        is_ready=backend.ready and backend.origin not in failed,
+                    )
+                    for backend in candidates
+                ]
+                yield request, entries
     for request in map(claim_of_setting, settings):
-        if request.port.overlaps(port):
+        if request.port.overlaps(port):  # a setting is no container, so it has no readiness
             yield request, [InQueue(request.place, request.name, "", is_ready=False)]

@@ -317,7 +317,7 @@ class LaunchMany(Operation):
 class LaunchChosen(Operation):
     """A container starts with an address that its user chose: the last free address of the host's ranges.
 
-    ``apart``: instead with any address of a new subnet, the /28 before the one that contains this address.
+    With ``apart``, the user chooses a subnet instead: a /28 just below that address.
     """
 
     host: int

@@ -189,7 +189,7 @@ def _print_result(response: dict[str, Any], as_json: bool, *, revoked: str = "")
                 "If it is compromised, it may have joined under other names too;"
                 f" `token rm --revoke {token}` expels all hosts of its join token."
             )
-    elif parse_ip_address(revoked) is not None:  # that address no longer identifies it
+    elif parse_ip_address(revoked) is not None:  # `host rm` cannot find a revoked host by its address
         inform(f"{revoked} is revoked. `status` shows how to free its addresses.")
     elif revoked:
         inform(f"{revoked} is revoked. `host rm --force {revoked}` frees its addresses.")
@@ -201,6 +201,12 @@ def _print_result(response: dict[str, Any], as_json: bool, *, revoked: str = "")
         inform(f"These hosts receive it when they can be reached: {', '.join(response['outdated'])}")
         if revoked:
             inform("Until then, the revoked host can still exchange traffic with their containers.")
+    _print_effects_on_members(response, revoked)
+    _print_disconnected(response["disconnected"], revoked)
+
+
+def _print_effects_on_members(response: dict[str, Any], revoked: str) -> None:
+    """Print what a revocation means for other hosts and for join tokens."""
     if response.get("senior"):
         inform(
             f"{revoked} joined before this host or admitted it, so an attacker who has it can expel this one"
@@ -219,7 +225,7 @@ def _print_result(response: dict[str, Any], as_json: bool, *, revoked: str = "")
         inform(
             f"Still expelled, because {revoked} had revoked or removed them:"
             f" {', '.join(response['kept_out'])}. To bring them back, repeat the command on this host with"
-            " --since TIME, from before that."
+            " --since and a time before those removals."
         )
     if response.get("tokens"):
         inform(
@@ -231,10 +237,13 @@ def _print_result(response: dict[str, Any], as_json: bool, *, revoked: str = "")
         )
         for fingerprint, name in suspects.items():  # quoted, because an interactive zsh has no comments
             inform(f"  tulle host revoke {fingerprint}    # {shlex.quote(name)}")
-    if response["disconnected"] and revoked:
+
+
+def _print_disconnected(hosts: list[str], revoked: str) -> None:
+    if hosts and revoked:
         inform(
-            f"Disconnected, because they have no key: {', '.join(response['disconnected'])}. The revoked host"
+            f"Disconnected, because they have no key: {', '.join(hosts)}. The revoked host"
             " can pose as such a host, so give the new password only to machines that you know."
         )
-    elif response["disconnected"]:
-        inform(f"Restart these hosts with the new password: {', '.join(response['disconnected'])}")
+    elif hosts:
+        inform(f"Restart these hosts with the new password: {', '.join(hosts)}")

@@ -1,4 +1,4 @@
-"""The requests and responses of the membership routes."""
+"""The requests and responses of the membership routes. To *lock* is ``tulle cluster encrypt``."""
 
 import msgspec
 
@@ -11,16 +11,16 @@ class PasswordChange(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=Tr
     """
 
     password_file: str
-    outdated: list[str]  # hosts that have not received it yet
+    outdated: list[str]  # hosts that have not received the password yet
     disconnected: list[str]  # hosts without a key, which must be launched again with the new password
     overtaken: bool = False  # another password is in force, which was set on another host at the same time
     tokens: list[str] = []  # the IDs of the join tokens that end
     guests: list[str] = []  # hosts that only the revoked host admitted, and that stay
-    excluded: list[str] = []  # hosts that are expelled with it
+    excluded: list[str] = []  # hosts that are expelled with the revoked host
     restored: list[str] = []  # hosts that are members again
-    kept_out: list[str] = []  # hosts that it revoked or removed, and that stay out
-    suspects: dict[str, str] = {}  # the names, by fingerprint, of hosts that may have used its password
-    senior: bool = False  # it joined before this host or admitted it, and the owner key was not used
+    kept_out: list[str] = []  # hosts that the revoked host had expelled, and that stay out
+    suspects: dict[str, str] = {}  # the names, by fingerprint, of hosts that may have used the password
+    senior: bool = False  # the revoked host joined earlier or admitted this host, and no owner key was used
 
 
 class LockTerms(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -28,7 +28,7 @@ class LockTerms(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     ``without``: peer IDs or host names of hosts that stay outside. ``trusted_subnets``: as the daemon's
     option. ``force``: proceed even if other hosts would stay outside. ``preview``: change nothing.
-    ``expected``: the names of the members that the user has seen; None: all current hosts.
+    ``expected``: the peer IDs of the members that the user has seen; None: all current hosts.
     """
 
     without: list[str] = []
@@ -39,7 +39,10 @@ class LockTerms(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class LockedHost(msgspec.Struct, frozen=True):
-    """A member of the encrypted cluster. ``address``: where it was reached last; "" if that is not known."""
+    """A member of the encrypted cluster. ``name`` is its peer ID, and ``nickname`` its host name.
+
+    ``address``: where it was reached last; "" if that is not known. ``off``: it joins when it returns.
+    """
 
     name: str
     nickname: str

@@ -5,8 +5,8 @@ there. For each such address (``Network.host_address``) with containers on this 
 bridge makes it an address of the host. Containers have a permanent neighbour entry for it, so each reaches
 its own host. The routes are removed with the bridge.
 
-An address that the host already uses elsewhere gets no local route: it may be a machine on the LAN. A route
-through a router to a network larger than the subnet, such as a VPN's 172.16.0.0/12, is no such use.
+An address gets no local route if another interface has a route to it, because it may be a machine on the LAN.
+Routes via a router that are broader than the subnet, such as a VPN's 172.16.0.0/12, are ignored for that.
 """
 
 import asyncio

@@ -3,6 +3,9 @@
 All functions work in the network namespace of the calling thread and raise OSError. Besides the nftables
 rules (``redirect_rules``), a container needs routes (``redirect_routes``).
 
+The *scope* says which of a container's queries are redirected (``redirect_rules``). *Probes* are the daemon's
+own test queries from inside a container (``container_probes``).
+
 Empty marker tables keep a container's state across daemons. The *passthrough* is the rules that let queries
 for external names skip the daemon; an eBPF program recognizes these names (``suffix_filter``).
 """
@@ -55,7 +58,11 @@ def install(
     """Redirect the DNS queries in ``scope`` (None: not known yet) to ``resolver``, except after ``refuse``.
 
     Queries without a route leave by ``interface``. It is None for Docker's networks: there, all queries are
-    for a resolver inside the container. ``program``: the descriptor of the passthrough's eBPF program.
+    for a resolver inside the container. ``program``: the descriptor of the passthrough's eBPF program; -1
+    without eBPF.
+
+    A kernel without xt_bpf gets the rules without the passthrough. One without conntrack zones also gets
+    simpler rules, because the passthrough needs a zone.
     """
     tables = nft.table_names()
     if _REFUSED in tables:
@@ -71,7 +78,9 @@ def install(
     if _SUSPENDED in tables:
         changes += redirect_rules.suspension(True)
     try:
-        _send([*table, *redirect_rules.rules(resolver, link_local), *changes], scope, program)
+        _send_with_passthrough(
+            [*table, *redirect_rules.rules(resolver, link_local), *changes], scope, program
+        )
     except OSError as error:
         if error.errno != errno.EOPNOTSUPP:  # that error means that the kernel has no conntrack zones
             raise
@@ -95,10 +104,10 @@ def _report_missing_zones() -> None:
 def set_scope(scope: Scope, program: int) -> None:
     """Change the ``scope`` of ``install``, if the container has the rules."""
     if nft.exists(TABLE):
-        _send(redirect_rules.scope(scope), scope, program)
+        _send_with_passthrough(redirect_rules.scope(scope), scope, program)
 
 
-def _send(changes: list[Message], scope: Scope | None, program: int) -> None:
+def _send_with_passthrough(changes: list[Message], scope: Scope | None, program: int) -> None:
     """Send these changes, in one transaction with the scope's passthrough if that is possible."""
     if scope is None:
         nft.send(changes)
@@ -172,7 +181,7 @@ def remove() -> None:
     if _LOCALNET_BEFORE in tables:
         nft.apply_here([nft.table("delete", _LOCALNET_BEFORE, "ip")])
     elif TABLE in tables or _REFUSED not in tables:
-        # A missing table may have been flushed. Only in a refused container was the setting never turned on.
+        # tulle has turned the setting on, even if its table was flushed since. ``refuse`` prevents that.
         sysctl.assign(_ROUTE_LOCALNET, "0")
     nft.send([*_REMOVE, *nft.encode(nft.removal(_SUSPENDED))])
     redirect_routes.remove()

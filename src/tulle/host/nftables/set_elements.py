@@ -63,7 +63,7 @@ def boundary(member: bytes) -> tuple[int, bool]:
 
 
 def expiring_address(member: bytes) -> Expression:
-    """The kernel's element of a set with a timeout, for a new set in which it expires at the same time."""
+    """Decode a kernel's element with its remaining timeout, so that it can be added to a new set."""
     remaining_ms = int.from_bytes(dict(attributes(member)).get(_EXPIRATION, b""))
     return {"elem": {"val": str(ip_address(key_of(member))), "timeout": remaining_ms // 1000 + 1}}
 

@@ -8,7 +8,7 @@ differ only in the position::
     u8   kind       the content (low four bits) and the cipher (high four bits)
     u8   position   of this datagram in its unit
     u8   last       position of the unit's last datagram
-    u8   padding    zero bytes after the encrypted unit, which make all its datagrams equally long
+    u8   padding    the number of zero bytes after the encrypted unit, which make its datagrams equally long
 
 The header of position 0 is the additional data of the encryption, and the sequence is its nonce. So a changed
 header makes the unit incomplete or its authentication fail.

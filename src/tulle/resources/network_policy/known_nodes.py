@@ -1,9 +1,9 @@
 """Decides what an ``ipBlock`` of a Kubernetes NetworkPolicy means for the addresses of nodes.
 
 Users know a node by its ``InternalIP``. But it connects to pods from its address on the pod network, which
-tulle adds, and most of its services listen there too. So a block matches that address if it contains the
-node's ``InternalIP``, and an egress block only then. Other addresses of a node, such as a virtual IP, are
-ordinary addresses.
+tulle adds, and most of its services listen there too. So an ingress block that contains the ``InternalIP``
+also admits that address. An egress block that lacks the ``InternalIP`` also excludes that address. Other
+addresses of a node, such as a virtual IP, are ordinary addresses.
 
 ``with_prefix`` gives the IPv6 address that corresponds to an IPv4 address of the pod network.
 """
@@ -26,8 +26,8 @@ _MAX_CACHED = 256
 class KnownNodes:
     """The nodes at one time. ``own_ips``: the ``InternalIP``s of this node.
 
-    ``reserved``: the subnets from which tulle adds addresses to this node. ``translation`` uses them to tell
-    those addresses from the node's others.
+    ``reserved``: the subnets from which tulle adds addresses to this node. The module ``translation`` uses
+    them to tell those addresses from the node's others.
 
     Each result takes a pass over all nodes, and many namespaces have the same blocks, so results are cached.
     """
@@ -39,7 +39,7 @@ class KnownNodes:
         self.admitted_sources = lru_cache(_MAX_CACHED)(self._admitted_sources)
         self.denied_destinations = lru_cache(_MAX_CACHED)(self._denied_destinations)
 
-    def allow_own_node(self, blocks: Blocks) -> bool:
+    def has_own_node_in(self, blocks: Blocks) -> bool:
         return _contain(blocks, *self.own_ips)
 
     def _admitted_sources(self, blocks: Blocks) -> Blocks:

@@ -102,7 +102,7 @@ class Translation:
         Otherwise "everything but the private ranges" would open the kubelet at 169.254.53.53.
         """
         excluded = self._nodes.denied_destinations(blocks)
-        excludes_own_node = not self._nodes.allow_own_node(blocks)
+        excludes_own_node = not self._nodes.has_own_node_in(blocks)
         # 0.0.0.0/0 also allows the Nodes that have no address yet.
         if _EVERYWHERE[0] in blocks or not (excluded or excludes_own_node):
             yield rule
