@@ -24,6 +24,7 @@ PARTS = {
     "failover": 10,
     "cluster": 18,
     "compose": 30,
+    "other_projects": 10,
     "docker_run": 3,
     "commands": 15,
     "installation": 20,

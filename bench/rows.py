@@ -165,6 +165,9 @@ def compose(figures: Figures) -> Iterator[Row]:
         count = int(host["containers"].median)
         cells = {"Idle CPU": f"{host['cpu_percent']:.2f} %", "Restart": f"{host['restart_s']:.1f} s"}
         yield Row(f"A daemon with {count} container{'s' * (count > 1)}", cells)
+    for host in figures.get("other_projects", ()):
+        cells = {"Up": _duration(host["up"], 1, " s"), "The daemon's CPU time": f"{host['cpu_ms']} ms"}
+        yield Row(f"4 services beside {int(host['others'].median)} other projects", cells)
 
 
 def _compose_cells(commands: Rates) -> dict[str, str]:

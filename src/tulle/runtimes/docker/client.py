@@ -466,6 +466,11 @@ class DockerClient:
         filters = json.dumps({"id": sorted(container_ids)})
         return await self.get("/containers/json", list[Summary], {"all": "1", "filters": filters})
 
+    async def containers_on(self, networks: Iterable[str]) -> list[Summary]:
+        """Like ``containers``, for at least one name or ID of a network."""
+        filters = json.dumps({"network": sorted(networks)})
+        return await self.get("/containers/json", list[Summary], {"all": "1", "filters": filters})
+
     async def containers_called(self, name: str) -> list[Summary]:
         """Like ``containers``, for an exact name: at most one."""
         query = {"all": "1", "filters": json.dumps({"name": [name]})}  # the filter is a pattern

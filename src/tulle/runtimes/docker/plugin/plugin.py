@@ -331,7 +331,7 @@ class Plugin:
         """Advertise the needed networks, and free the chosen addresses of containers that no longer exist."""
         idle = set(self._ipam.idle)  # a copy: the list of containers says nothing about later releases
         if self._isolated and self._isolated.networks.channel.live and self._has_reconciled.is_set():
-            containers = await self._isolated.lifecycle.read_needs()
+            containers = await self._isolated.lifecycle.read_needs(list_all=bool(idle))
         else:
             containers = await self._engine.containers() if idle else []
         attachments = (each for summary in containers for each in summary.networks.values())

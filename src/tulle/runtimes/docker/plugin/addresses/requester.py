@@ -12,7 +12,7 @@ its replacement. A ``Summary`` is a container in Docker's list, and is ``alive``
 Without a name from Docker, ``predecessor`` takes these steps:
 
 1. List the containers that may be starting. If possible, only those whose root file system is mounted, so
-   that a start does not cost more in a large project.
+   that a start does not cost more in a large project. Stop before that if many holders are mounted.
 2. Stop unless one of them would succeed a holder: a *candidate*. Without the mounts, it must also be locked.
    With the mounts, also stop if several containers start that succeed no common holder.
 3. Inspect the *suspects*, which are all that could join the network. Each locked one is a possible requester.
@@ -48,6 +48,8 @@ connects the containers of a network one by one, so only the first request of su
 MAX_CANDIDATES = 32
 """Only the successors of the latest holders are inspected, because each start of any container waits for
 that."""
+MANY = 3
+"""Of two mounted containers, one may only be stopping, so Docker's list is worth its time."""
 MAX_LISTED = 256
 """Container IDs in the URL of one request."""
 
@@ -76,6 +78,8 @@ class Requester:
 
         ``holders`` have the latest first. ``name``: the requester's name, if Docker has told it.
         """
+        if not name:  # no client has outlived a removed network, so its holders are not worth a search
+            holders = [holder for holder in holders if not holder.is_expired]
         if not holders or (not name and self._is_still_ambiguous(network, holders)):
             return None
         inspections = _Inspections(self._engine)
@@ -85,7 +89,10 @@ class Requester:
                     startable = await self._engine.startable_containers(name)
                     named = [summary for summary in startable if summary.name == name]
                     return _common_predecessor(holders, named)
-                mounted = await self._mounted_and_not_on(network)  # step 1
+                ids = await self._mounted_and_not_on(network)  # step 1
+                if self._are_many_returning(network, holders, ids):
+                    return None
+                mounted = await self._engine.containers_among(ids) if 0 < len(ids) <= MAX_LISTED else []
                 listed = mounted or await self._engine.startable_containers()
                 candidates = _candidates(holders, [summary for summary in listed if not summary.alive])
                 if self._cannot_be_told_apart(network, holders, mounted):
@@ -124,10 +131,10 @@ class Requester:
             return next(holder for holder in holders if holder.container_id in restarted)
         return None
 
-    async def _mounted_and_not_on(self, network: Network) -> list[Summary]:
-        """The mounted containers that are not known to be on this network. Empty if they are unknown."""
+    async def _mounted_and_not_on(self, network: Network) -> set[str]:
+        """The IDs of the mounted containers that are not known to be on this network. Empty if unknown."""
         if self.engine_info is None:
-            return []
+            return set()
         mounted = await asyncio.to_thread(mounted_containers, self.engine_info)
         if network.isolated:
             mounted -= {
@@ -135,7 +142,17 @@ class Requester:
                 for endpoint in self._endpoints.on(network)
                 if endpoint.engine.moves_interface and endpoint.container.reference
             }
-        return await self._engine.containers_among(mounted) if 0 < len(mounted) <= MAX_LISTED else []
+        return mounted
+
+    def _are_many_returning(self, network: Network, holders: Sequence[Holder], mounted: set[str]) -> bool:
+        """Whether many services wait for an address, as in ``docker compose restart``. This asks nothing of
+        Docker, whose list would take longer with each of them, while all others wait."""
+        services = {each.service or each.container_id for each in holders if each.container_id in mounted}
+        return len(services) >= MANY and len(services) - self._count_undescribed(network) >= MANY
+
+    def _count_undescribed(self, network: Network) -> int:
+        """Endpoints whose container is not known yet: it is starting, and already has its address."""
+        return sum(not self._inventory.id_of(endpoint) for endpoint in self._endpoints.on(network))
 
     async def _possible_requesters(
         self, network: Network, containers: Sequence[Summary], inspections: _Inspections
@@ -154,9 +171,7 @@ class Requester:
         """Whether several wait for an address. Running containers and those with an endpoint do not."""
         if (starting := sum(not summary.alive for summary in locked)) < 2:
             return False
-        # An endpoint whose container is not known yet belongs to a starting container that has its address.
-        connected = sum(not self._inventory.id_of(endpoint) for endpoint in self._endpoints.on(network))
-        return starting - connected > 1
+        return starting - self._count_undescribed(network) > 1
 
     def _is_still_ambiguous(self, network: Network, holders: Sequence[Holder]) -> bool:
         """Whether the rest of a group cannot be told apart either, so that waiting again is useless."""

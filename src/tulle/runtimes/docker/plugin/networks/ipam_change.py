@@ -88,7 +88,10 @@ class IpamChange:
         if self._is_stopping or record is None or record.own_ipam:
             return False
         network = self._networks.channel.live.get(record.network_id)
-        return not (network is None or keeps_dockers_ipam(listed, network) or self._networks.used(network.id))
+        if network is None or keeps_dockers_ipam(listed, network):
+            return False
+        # ``used`` alone would also be true for a new network whose predecessor has just been removed.
+        return not (record.ident in self._records.joined and self._networks.used(network.id))
 
     async def _before_start(self, container_id: str) -> None:
         async with self._lock:  # also keeps this container waiting while another causes a replacement

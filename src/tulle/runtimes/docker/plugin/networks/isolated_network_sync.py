@@ -202,6 +202,9 @@ class IsolatedNetworkSync(NetworkSync):
     def is_being_replaced(self, record: NetworkRecord) -> bool:
         return self._planner.needs_replacement(record)
 
+    def is_own_removal(self, record: NetworkRecord) -> bool:
+        return record.ident in self._copies.removing
+
     def is_pinned(self, record: NetworkRecord) -> bool:
         """Whether a copy keeps Docker's IPAM driver, because a container needs its Docker ID."""
         return record.ident in self._planner.pinned
@@ -209,7 +212,7 @@ class IsolatedNetworkSync(NetworkSync):
     async def removed(self, record: NetworkRecord) -> None:
         """A network was removed from this engine. Docker ignores the driver's errors (``deleteNetwork`` in
         moby 28's libnetwork/network.go), so they are only logged."""
-        if record.ident in self._copies.removing or self._is_leaving():
+        if self.is_own_removal(record) or self._is_leaving():
             return
         listed, creating = self._listed.get(record.ident), self._ipam.creating
         is_being_created = creating is not None and creating.id == record.network_id and record.own_ipam

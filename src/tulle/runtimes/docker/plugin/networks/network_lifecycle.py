@@ -54,18 +54,24 @@ class NetworkLifecycle:
         self._pending: dict[str, tuple[Removal, float]] = {}
         """The pending removals and when they are due, by network ID."""
 
-    async def read_needs(self) -> Sequence[Summary]:
-        """Update this host's needs, and restore the pruned networks among them. Returns all containers."""
-        async with self._listing:  # an older list must not replace a newer one
-            containers = await self._engine.containers()
+    async def read_needs(self, list_all: bool = False) -> Sequence[Summary]:
+        """Update this host's needs, and restore the pruned networks among them. Returns the list.
+
+        Docker's list takes longer with each container. So unless ``list_all``, it omits the networks that
+        stay needed in any case, because containers are running on them.
+        """
         channel = self._networks.channel
-        # Only the name tells the network of a container that has never started, or whose copy was removed.
-        # The network that owns a name now takes precedence over an earlier one that this host knows.
-        known_ids = *self.needs.needed, *(record.network_id for record in self._records.all())
-        known = filter(None, map(channel.live_or_pruned, known_ids))
-        name_owners = filter(channel.owns_name, channel.live.values())
-        ids_by_name = {self._name_here(network): network.id for network in (*known, *name_owners)}
+        async with self._listing:  # an older list must not replace a newer one
+            in_use = set(filter(channel.hosts.uses, self.needs.needed))
+            copies = {record.ident: record.network_id for record in self._records.all() if record.network_id}
+            asked = {key for key, ident in (self._ids_by_name() | copies).items() if ident not in in_use}
+            if list_all:
+                containers = await self._engine.containers()
+            else:
+                containers = await self._engine.containers_on(asked) if asked else []
         needed = set(filter(channel.hosts.uses, self.needs.needed))  # the list may be older than an endpoint
+        needed |= set() if list_all else in_use  # if one is no longer in use, another call follows
+        ids_by_name = self._ids_by_name()
         for container in containers:
             for name, place in container.networks.items():
                 copy = self._records.find(place.network_id)
@@ -73,9 +79,18 @@ class NetworkLifecycle:
         self.needs.update(needed)
         return containers
 
+    def _ids_by_name(self) -> dict[str, str]:
+        """Only the name tells the network of a container that has never started, or whose copy was removed.
+        The network that owns a name now takes precedence over an earlier one that this host knows."""
+        channel = self._networks.channel
+        known_ids = *self.needs.needed, *(record.network_id for record in self._records.all())
+        known = filter(None, map(channel.live_or_pruned, known_ids))
+        name_owners = filter(channel.owns_name, channel.live.values())
+        return {self._name_here(network): network.id for network in (*known, *name_owners)}
+
     async def copy_removed(self, network_id: str, is_pruned: bool) -> None:
         """A user has removed the engine's copy of a network. Raises UserError if the engine fails."""
-        containers, channel = await self.read_needs(), self._networks.channel
+        containers, channel = await self.read_needs(list_all=True), self._networks.channel
         network = channel.live.get(network_id)
         if network is None:
             return

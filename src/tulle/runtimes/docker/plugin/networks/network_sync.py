@@ -44,6 +44,10 @@ class NetworkSync(ABC):
         """Whether the engine is about to get this network again, with addresses from tulle."""
         return False
 
+    def is_own_removal(self, record: NetworkRecord) -> bool:
+        """Whether tulle itself is removing this network, mostly to replace it."""
+        return False
+
     def is_pinned(self, record: NetworkRecord) -> bool:
         """Whether it is not replaced, because a container needs its Docker ID."""
         return False

@@ -5,12 +5,13 @@ from pathlib import Path
 from typing import Any, cast
 from unittest.mock import Mock, patch
 
+import msgspec
 import pytest
 
 from tulle.core.containers.inventory import ContainerInfo, Interface, Inventory, Runtime
 from tulle.networks.endpoints import DOCKER_NETWORK, Container, Endpoint, Endpoints
 from tulle.networks.network import Network
-from tulle.runtimes.docker.client import EndpointSettings, Info, NetworkSettings, Summary
+from tulle.runtimes.docker.client import DockerClient, EndpointSettings, Info, NetworkSettings, Summary
 from tulle.runtimes.docker.plugin.addresses import requester
 from tulle.runtimes.docker.plugin.addresses.former_addresses import Holder
 from tulle.runtimes.docker.plugin.addresses.requester import Requester
@@ -96,6 +97,23 @@ async def test_containers_that_start_together_are_not_inspected(store: str, tmp_
     finder.engine_info = mount(tmp_path, store, {"web", "db"})
     assert await finder.predecessor(SHOP, [WEB, DB]) is None
     spy.request.assert_not_called()
+
+
+async def test_many_returning_services_take_no_request(tmp_path: Path) -> None:
+    names = "web", "db", "mail"
+    holders = [Holder(address=1, network_id=SHOP.id, container_id=name, name=name) for name in names]
+    engine, endpoints = Mock(DockerClient), Endpoints()
+    finder = Requester(engine, Inventory(endpoints), endpoints, lambda: True)
+    finder.engine_info = mount(tmp_path, "containerd", set(names))
+    assert await finder.predecessor(SHOP, holders) is None
+    assert engine.method_calls == []
+
+
+async def test_a_start_on_a_recreated_network_takes_no_request() -> None:
+    engine, endpoints = Mock(DockerClient), Endpoints()
+    finder = Requester(engine, Inventory(endpoints), endpoints, lambda: True)
+    assert await finder.predecessor(SHOP, [msgspec.structs.replace(WEB, is_expired=True)]) is None
+    assert engine.method_calls == []
 
 
 @pytest.mark.parametrize("store", ["overlay2", "containerd"])

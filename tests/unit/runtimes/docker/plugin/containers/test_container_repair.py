@@ -36,6 +36,7 @@ class FakeEngine(DockerClient):
         self.there: dict[str, dict[str, Any]] = {}
         self.driver = "tulle"
         self.posts: list[str] = []
+        self.listed: set[str] = set()
         self.refused: set[str] = set()
         self.hanging: set[str] = set()
         self.store, self.veths = Records(), FakeVeths()
@@ -77,7 +78,12 @@ class FakeEngine(DockerClient):
     def running(self) -> list[str]:
         return [name for name, container in self.there.items() if container["State"] == "running"]
 
-    async def request(self, method: str, path: str, body: Any = None, **_: Any) -> bytes:
+    async def request(self, method: str, path: str, body: Any = None, query: Any = None, **_: Any) -> bytes:
+        if path == "/containers/json":
+            states = json.loads(query.get("filters", "{}")).get("status")
+            listed = [each for each in self.there.values() if not states or each["State"] in states]
+            self.listed |= {each["Id"] for each in listed}
+            return json.dumps(listed).encode()
         if method == "POST":
             self.posts.append(path)
         if path in self.hanging:
@@ -90,8 +96,6 @@ class FakeEngine(DockerClient):
         match path.split("/")[1:]:
             case ["networks"]:
                 return [{"Id": NEW, "Name": "shop", "Driver": self.driver}]
-            case ["containers", "json"]:
-                return list(self.there.values())
             case ["containers", name, "json"] if name in self.there:
                 runs, found = name in self.running(), self.there[name]
                 return found | {"State": {"Running": runs, "Pid": int(runs), "Error": found["Error"]}}
@@ -278,3 +282,13 @@ async def test_a_crash_after_the_disconnection_does_not_strand_the_container(eng
     await engine.restart_daemon()
     await engine.survey()
     assert engine.networks("web")["shop"]["Aliases"] == ["www"]
+
+
+async def test_only_the_first_survey_lists_running_containers(engine: FakeEngine) -> None:
+    """Docker's list takes longer with each container, and each new network causes surveys."""
+    engine.add("other", "running")
+    await engine.survey()
+    engine.listed.clear()
+    engine.add("web", network=OLD)
+    await engine.survey()
+    assert (engine.listed, engine.running()) == ({"web"}, ["other", "web"])

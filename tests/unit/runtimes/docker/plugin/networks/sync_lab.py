@@ -138,7 +138,7 @@ class FakeEngine(DockerClient):
         self.known.add(self.ours.link_created(record))
         return ident
 
-    async def request(self, method: str, path: str, body: Any = None, **_: Any) -> bytes:
+    async def request(self, method: str, path: str, body: Any = None, query: Any = None, **_: Any) -> bytes:
         ident = path.rpartition("/")[2]
         if ident == "prune":
             raise EngineRefused("", 409 if self.pruning else 400)
@@ -147,10 +147,12 @@ class FakeEngine(DockerClient):
         if path == "/containers/json":
             places = [("exited", {one[1:]: {"NetworkID": one}}) for one in self.stopped]
             places += [("created", {name: {}}) for name in self.created]
+            wanted = set(json.loads(query.get("filters", "{}")).get("network", ()))
             common = {"Labels": self.labels, "HostConfig": {"NetworkMode": self.network_mode}}
             summaries = [
                 {**common, "Id": f"c{number}", "State": state, "NetworkSettings": {"Networks": networks}}
                 for number, (state, networks) in enumerate(places)
+                if not wanted or any({name, *place.values()} & wanted for name, place in networks.items())
             ]
             return json.dumps(summaries).encode()
         if self.has_unique_names:

@@ -138,6 +138,16 @@ async def test_composes_network_is_replaced_immediately(engine: FakeEngine) -> N
     assert ipam_drivers(engine) == ["tulle"]
 
 
+async def test_an_up_immediately_after_down_gets_tulles_allocator_too(engine: FakeEngine) -> None:
+    await create(engine, Labels=PROJECT)
+    here = cast(Here, engine.ours.networks)
+    here.in_use = set(here.channel.live)  # for a few more seconds
+    await engine.request("DELETE", f"/networks/{next(iter(engine.there))}")
+    await create(engine, Labels=PROJECT)
+    assert here.in_use == set(here.channel.live)
+    assert ipam_drivers(engine) == ["tulle"]
+
+
 async def test_composes_network_waits_if_a_creation_would_not(engine: FakeEngine, tmp_path: Path) -> None:
     with (tmp_path / IMAGE).open():
         await create(engine, Labels=PROJECT)

@@ -615,6 +615,16 @@ async def test_a_tiny_subnet_keeps_dockers_allocator(engine: FakeEngine, subnet:
     assert [(record.subnet_text, record.own_ipam) for record in engine.known.all()] == [(subnet, own_ipam)]
 
 
+async def test_the_containers_of_networks_in_use_are_not_listed(engine: FakeEngine) -> None:
+    here, lifecycle = cast(Here, engine.ours.networks), engine.ours.lifecycle
+    engine.stopped = [engine.make("shop", "172.18.0.0/16"), engine.make("blog", "172.19.0.0/16")]
+    shop, blog = [await engine.ours.publish(ident) for ident in engine.stopped]
+    here.channel.advertise("web", shop, [uses_network(shop)])
+    lifecycle.needs.add(shop.id)
+    assert [list(each.networks) for each in await lifecycle.read_needs()] == [["blog"]]
+    assert lifecycle.needs.needed == {shop.id, blog.id}
+
+
 async def test_an_unconfirmed_network_stays_in_the_engines_pool(engine: FakeEngine) -> None:
     engine.address_pools = [{"Base": "100.80.0.0/16", "Size": 24}]
     shop = await create_unconfirmed(engine, "shop", "100.80.1.0/24")
