@@ -12,8 +12,7 @@ Compose starts containers one after another, so every wait for the daemon adds u
   its eBPF load overlaps. Docker then waits for four tc filters, the routes and an nftables transaction.
 - A stop: three link changes queue for the RTNL lock behind other veths' removal, and a commit follows.
 - A recreation before Docker 29: the daemon lists and inspects containers to find which one asks for an
-  address (``addresses/requester.py``). The first of several concurrent restarts waits 0.35 s. With dozens,
-  Docker's list takes seconds, so a few starts wait for the limit of 5 s, and get a new address.
+  address (``addresses/requester.py``). It asks Docker nothing while many services restart together.
 - An idle host: the kernel reports neither a new resolv.conf nor a TCX program, so the daemon polls them every
   10 s and 4 s. Unprivileged containers share a fixed budget of DNS probes and of checks of their ``ports``.
 - A daemon's restart: docs/dev/performance.md lists the fixed costs. DNS queries then wait until all veths

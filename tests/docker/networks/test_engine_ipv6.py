@@ -97,7 +97,8 @@ def test_an_isolated_network_can_have_ipv6_in_the_engine(engine_and_far: tuple[E
     """The address that Docker shows is the container's own, and ``--ip6`` adds one from the subnet."""
     engine, far = engine_and_far
     subnets = ("--subnet", "10.99.7.0/24", "--subnet", "fd00:7::/64")
-    engine.docker("network", "create", "--ipv6", "-d", "tulle", *subnets, "shop")
+    as_compose = "--label", "com.docker.compose.project=shop"
+    engine.docker("network", "create", "--ipv6", "-d", "tulle", *subnets, *as_compose, "shop")
     engine.run("db", options=["--network", "shop", "--ip6", "fd00:7::41"])
     engine.run("app", options=["--network", "shop"])
     ipv4, shown = place(engine, "app", "shop")

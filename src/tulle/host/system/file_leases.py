@@ -10,12 +10,15 @@ from pathlib import Path
 
 SIGNAL = signal.SIGURG
 """Reports that a process has begun to wait. It is ignored by default, whereas SIGIO would be fatal."""
+_MODE = 0o644
 
 
 def lease(path: Path, flags: int = 0) -> int:
     """The descriptor that holds the lease. Raises OSError: BlockingIOError if the file is open elsewhere."""
-    descriptor = os.open(path, os.O_RDONLY | os.O_NONBLOCK | flags, 0o644)
+    descriptor = os.open(path, os.O_RDONLY | os.O_NONBLOCK | flags, _MODE)
     try:
+        if flags & os.O_CREAT and not os.fstat(descriptor).st_size:
+            os.fchmod(descriptor, _MODE)  # whatever the umask is
         fcntl.fcntl(descriptor, fcntl.F_SETSIG, SIGNAL)
         fcntl.fcntl(descriptor, fcntl.F_SETLEASE, fcntl.F_WRLCK)
     except OSError:

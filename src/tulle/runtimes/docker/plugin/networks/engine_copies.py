@@ -79,15 +79,15 @@ class EngineCopies:
         )
 
     async def _remove_unless_used(self, record: NetworkRecord, name: str) -> None:
-        self.removing.add(record.ident)
+        self.removing.add(record.ident)  # until Docker responds: after a timeout, it may still remove it
         try:
             await remove_network(self._engine, record.ident)
         except EngineRefused:
+            self.removing.discard(record.ident)
             # A refusal is normal while it is in use.
             if not self._networks.channel.hosts.uses(record.network_id):
                 raise
         else:
+            self.removing.discard(record.ident)
             log.info("the network %s was removed", name)
             self._status.retry_now()
-        finally:
-            self.removing.discard(record.ident)

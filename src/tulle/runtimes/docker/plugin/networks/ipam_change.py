@@ -19,7 +19,7 @@ from tulle.core.networks.isolated import IsolatedNetworks
 from tulle.networks.definitions import compose_project
 from tulle.networks.network import Network
 from tulle.runtimes.docker.client import DockerClient, Info, Summary
-from tulle.runtimes.docker.plugin.networks.engine_networks import ListedNetwork, networks_of
+from tulle.runtimes.docker.plugin.networks.engine_networks import ListedNetwork, list_networks, networks_of
 from tulle.runtimes.docker.plugin.networks.id_keeping import keeps_dockers_ipam
 from tulle.runtimes.docker.plugin.networks.network_records import NetworkRecords
 from tulle.runtimes.docker.plugin.networks.start_delay import StartDelay
@@ -42,6 +42,7 @@ class IpamChange:
         self._starts = StartDelay(self._before_start)
         self._unused: dict[str, ListedNetwork] = {}
         """The networks that wait for their first container, by Docker ID."""
+        self._is_prepared = False  # for a network whose name is not known yet
         self._is_stopping = False
 
     async def prepare(self, engine: Info) -> Sequence[Summary]:
@@ -49,6 +50,7 @@ class IpamChange:
         connected to it."""
         stopped = [each for each in await self._engine.startable_containers() if each.state != "restarting"]
         self._starts.begin(engine, (container.id for container in stopped))
+        self._is_prepared = True
         return stopped
 
     def is_due_now(self, listed: ListedNetwork, stopped: Sequence[Summary]) -> bool:
@@ -61,6 +63,7 @@ class IpamChange:
 
     def follow(self, engine: Info, networks: Iterable[ListedNetwork]) -> None:
         """Wait for the first container of these networks too, as far as they can change."""
+        self._is_prepared = False
         known = self._unused | {listed.id: listed for listed in networks}
         self._unused = {ident: listed for ident, listed in known.items() if self._can_change(listed)}
         if self._unused:
@@ -94,20 +97,28 @@ class IpamChange:
         return not (record.ident in self._records.joined and self._networks.used(network.id))
 
     async def _before_start(self, container_id: str) -> None:
+        if not (self._unused or self._is_prepared):
+            return
+        names = {
+            name for each in await self._engine.containers_among([container_id]) for name in each.networks
+        }
+        if not self._is_prepared and all(listed.name not in names for listed in self._unused.values()):
+            return
         async with self._lock:  # also keeps this container waiting while another causes a replacement
-            unused = list(filter(self._can_change, self._unused.values()))
-            starting = await self._engine.containers_among([container_id]) if unused else []
-            wanted = [listed for listed in unused if any(listed.name in each.networks for each in starting)]
-            containers = await self._engine.containers() if wanted else []
+            wanted = [each for each in self._unused.values() if each.name in names and self._can_change(each)]
+            if not wanted:
+                return
+            all_names = {network.name for network in await list_networks(self._engine)}
+            containers = await self._engine.containers()
             for listed in wanted:
-                if self._can_change(listed) and self._is_free(listed, containers):
+                if self._can_change(listed) and self._is_free(listed, containers, all_names):
                     network_id = self._records.get(listed.id).network_id
                     await self._replace(listed, self._networks.channel.live[network_id])
 
-    def _is_free(self, listed: ListedNetwork, containers: Sequence[Summary]) -> bool:
+    def _is_free(self, listed: ListedNetwork, containers: Sequence[Summary], all_names: set[str]) -> bool:
         """Whether no container has the network's ID, or can start on it during the replacement."""
         for container in containers:
-            references = {container.host_config.network_mode, *container.networks} - {"", listed.name}
+            references = {container.host_config.network_mode, *container.networks} - {"", *all_names}
             if any(map(listed.id.startswith, references)):
                 return False
             if listed.name in container.networks and not self._starts.holds(container.id):

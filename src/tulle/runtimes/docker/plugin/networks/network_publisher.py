@@ -28,7 +28,7 @@ from tulle.runtimes.docker.client import TIMEOUT, DockerClient, EngineUnreachabl
 from tulle.runtimes.docker.plugin.addresses.ipam_driver import Ipam
 from tulle.runtimes.docker.plugin.networks.copy_settings import definition, definition_of_copy
 from tulle.runtimes.docker.plugin.networks.engine_networks import ListedNetwork, inspect_network
-from tulle.runtimes.docker.plugin.networks.id_keeping import MIN_DIVIDED_SIZE, keeps_id
+from tulle.runtimes.docker.plugin.networks.id_keeping import MIN_DIVIDED_SIZE, can_divide, keeps_id
 from tulle.runtimes.docker.plugin.networks.network_links import NetworkLinks
 from tulle.runtimes.docker.plugin.networks.network_records import NetworkRecord, NetworkRecords, Scope
 from tulle.runtimes.docker.plugin.networks.requested_subnets import (
@@ -137,6 +137,9 @@ class NetworkPublisher:
         """
         record = self._records.get(listed.id)
         wanted = self._definition(listed, record, generation)
+        if not requested.ipv6 and can_divide(wanted) and not self._keeps_id(listed):
+            # Once tulle chooses the addresses, Docker gives its IPv6 subnet to the next bridge.
+            wanted = self._definition(listed.without_ipv6_subnet(), record, generation)
         is_movable = not requested.ipv4 and not wanted.gateway
         must_move = is_movable and self._must_move(wanted.range, wanted.name, self._keeps_id(listed))
         is_tiny = wanted.range.num_addresses < MIN_DIVIDED_SIZE

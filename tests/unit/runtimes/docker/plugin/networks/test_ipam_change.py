@@ -1,9 +1,13 @@
 """The engine that has created a network gets a copy with tulle's IPAM driver, and nothing else changes."""
 
 import asyncio
+import os
+import stat
 from collections.abc import AsyncIterator
+from ipaddress import IPv6Network
 from pathlib import Path
 from typing import Any, cast
+from unittest.mock import patch
 
 import msgspec
 import pytest
@@ -13,9 +17,12 @@ from testlib.problem_codes import provoked_alone
 from tulle.host.concurrency.waiting import wait_until
 from tulle.networks.host_advertisements import uses_network
 from tulle.problems import Code
-from tulle.runtimes.docker.plugin.networks import isolated_network_sync
+from tulle.runtimes.docker.client import EngineUnreachable
+from tulle.runtimes.docker.plugin.networks import engine_copies, isolated_network_sync, network_publisher
 from tulle.runtimes.docker.plugin.networks.copy_settings import creation_request, definition_of_copy
+from tulle.runtimes.docker.plugin.networks.creation_delay import MAX_DELAY
 from tulle.runtimes.docker.plugin.networks.engine_networks import ListedNetwork
+from tulle.runtimes.docker.plugin.networks.requested_subnets import Requested
 
 SUBNET = "172.18.0.0/16"
 IMAGE = "image/overlay2/imagedb/content/sha256/0123"
@@ -131,6 +138,55 @@ async def test_before_docker_28_the_second_mount_of_a_container_is_its_start(
         lower.with_name("merged").mkdir()
     await asyncio.to_thread(lower.read_text)
     assert ipam_drivers(engine) == [driver]
+
+
+async def test_another_networks_name_is_no_prefix_of_an_id(engine: FakeEngine, tmp_path: Path) -> None:
+    ident = await create(engine)
+    engine.there["bridge"] = {"Id": "bridge", "Name": ident[:2], "IPAM": {"Driver": "default"}}
+    await add_container(engine, tmp_path, ident[:2])
+    await start(await add_container(engine, tmp_path))
+    assert ipam_drivers(engine) == ["default", "tulle"]
+
+
+async def test_a_start_on_another_network_does_not_wait_for_a_pass(
+    engine: FakeEngine, tmp_path: Path
+) -> None:
+    await create(engine)
+    hostname = await add_container(engine, tmp_path, "bridge")
+    async with engine.ours._synchronizing, asyncio.timeout(MAX_DELAY - 1):
+        await start(hostname)
+
+
+async def test_all_users_can_read_the_host_name(engine: FakeEngine, tmp_path: Path) -> None:
+    await create(engine)
+    umask = os.umask(0o077)
+    try:
+        hostname = await add_container(engine, tmp_path)
+    finally:
+        os.umask(umask)
+    assert stat.S_IMODE(hostname.stat().st_mode) == 0o644
+
+
+async def test_a_removal_that_outlasts_its_request_is_not_a_users(engine: FakeEngine) -> None:
+    ident = await create(engine)
+    timeout = EngineUnreachable("docker.sock", "no answer in time")
+    with patch.object(engine_copies, "remove_network", side_effect=timeout), pytest.raises(EngineUnreachable):
+        await engine.ours._copies.remove(engine.known.get(ident), "shop")
+    await engine.request("DELETE", f"/networks/{ident}")
+    assert [network.name for network in engine.ours.networks.all()] == ["shop"]
+
+
+@pytest.mark.parametrize(("requested", "kept"), [(False, None), (True, IPv6Network("fd00:1::/64"))])
+async def test_dockers_choice_of_an_ipv6_subnet_is_dropped(
+    engine: FakeEngine, monkeypatch: pytest.MonkeyPatch, requested: bool, kept: IPv6Network | None
+) -> None:
+    """Docker would give it to a bridge too, and a container could not join both networks."""
+    monkeypatch.setattr(network_publisher, "requested_subnets", lambda *_: Requested(False, requested))
+    settings = ipam()
+    settings["Config"].append({"Subnet": "fd00:1::/64"})
+    await create(engine, EnableIPv6=True, IPAM=settings)
+    (network,) = engine.ours.networks.all()
+    assert (network.ipv6, network.engine_ipv6_subnet) == (True, kept)
 
 
 async def test_composes_network_is_replaced_immediately(engine: FakeEngine) -> None:
