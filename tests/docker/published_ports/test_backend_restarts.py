@@ -1,0 +1,42 @@
+"""A label's port stays open through a crash of the backend's daemon, although the record comes from disk."""
+
+from contextlib import ExitStack
+from http.client import HTTPConnection
+
+from lab import Lab, wait_until
+from lab.engines import IMAGE, joined_engines
+
+SERVE = "sh", "-c", "touch /index.html; exec httpd -f -p 8080 -h /"
+
+
+def test_a_port_outlasts_a_crash_right_after_the_start_of_its_backend(lab: Lab) -> None:
+    one, two = joined_engines(lab, 2)
+
+    def is_served() -> bool:
+        connection = HTTPConnection(str(one.host.address), 8443, timeout=10)
+        try:
+            connection.request("GET", "/index.html")
+            return connection.getresponse().status == 200
+        except OSError:
+            return False
+        finally:
+            connection.close()
+
+    def has_arrived(name: str) -> bool:
+        assert one.host.inside(is_served)
+        return bool(one.host.knows(name))
+
+    two.docker("network", "create", "--driver", "tulle", "shop")
+    two.docker("run", "-d", "--network=shop", "--label=tulle.publish=8443:8080", IMAGE, *SERVE)
+    wait_until(lambda: one.host.inside(is_served), what="the port is open")
+    two.host.kill()
+    with ExitStack() as frozen:  # Docker cannot describe the container again
+        two.freeze()
+        frozen.callback(two.thaw)
+        two.host.relaunch()
+        two.host.attach(two.host.container("first"), "--hostname", "first")
+        wait_until(lambda: has_arrived("first"), what="the new daemon's gossip")
+        assert "8080" in one.host.tulle("port", "ls")
+    two.wait_network()
+    two.run("second", options=["--network=tulle"])
+    wait_until(lambda: has_arrived("second"), what="the daemon has described the containers")
