@@ -23,7 +23,7 @@ from tulle.features.membership.inherited_options import (
     has_same_values,
     what_is_missing,
 )
-from tulle.features.published_ports.unrestricted_host import MAX_ASKED, PUBLISHED_ADDRESSES
+from tulle.features.published_ports.address_limits import MAX_ASKED, limits_of
 from tulle.host.concurrency.checks import Check
 from tulle.mesh.peername import PeerName
 from tulle.mesh.views import DialFailure
@@ -88,16 +88,15 @@ class LateInheritance:
             to_ask[link.peer] = announced
         self.problem = problem
         # These may have learned since their start that there are no limits.
-        responses = await self._core.rpc.call_each(list(to_ask)[:MAX_ASKED], PUBLISHED_ADDRESSES, None)
-        for peer, response in responses.items():
-            if isinstance(response, str):
-                announced = to_ask[peer] | ({"published_addresses": response} if response else {})
-                try:
-                    check(announced)
-                except UserError as error:
-                    self.problem = _not_understood(mesh.nickname(peer), error)
-                else:
-                    return announced
+        limits = await limits_of(list(to_ask)[:MAX_ASKED], self._core.runner.node, self._core.rpc)
+        for peer, text in limits.items():
+            announced = to_ask[peer] | ({"published_addresses": text} if text else {})
+            try:
+                check(announced)
+            except UserError as error:
+                self.problem = _not_understood(mesh.nickname(peer), error)
+            else:
+                return announced
         return {} if is_new_cluster and self.problem is None else None
 
     def _has_founded_cluster(self) -> bool:

@@ -54,6 +54,7 @@ class ContainersChannel(Replica):
         self._by_project: dict[str, set[tuple[PeerName, str]]] = {}  # the hosts and keys of its containers
         self._changed_projects: set[str] = set()
         self._restore(stored)
+        self._own = own
         self._write(_HOST, _encode(own))
 
     # -- reading ---------------------------------------------------------------------------------------------
@@ -119,6 +120,9 @@ class ContainersChannel(Replica):
         return self._port_owners
 
     # -- writing this host's entries -------------------------------------------------------------------------
+
+    def set_published_addresses(self, text: str) -> None:
+        self._write(_HOST, _encode(structs.replace(self._own, published_addresses=text)))
 
     def put(self, record: ContainerRecord) -> None:
         """Add or replace the record of a container. Raises UserError if this host has too many."""

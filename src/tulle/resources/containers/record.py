@@ -245,3 +245,5 @@ class HostRecord(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     name: str = ""
     uid: int = 0
     """Its UID in the topology, which changes with each start of the daemon."""
+    published_addresses: str | None = None
+    """Its ``--published-addresses``, with commas. None from 0.16, and until it has inherited the option."""
