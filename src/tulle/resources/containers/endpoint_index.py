@@ -9,7 +9,6 @@ a project. Docker's driver gives each allocation of an address a new holder.
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import lru_cache
-from ipaddress import IPv4Address
 
 import msgspec
 
@@ -107,7 +106,12 @@ def _endpoints(record: ContainerRecord | None) -> Iterator[tuple[int, RunningEnd
                 is_backend=endpoint.is_backend or not record.runtime,  # Nomad's allocations have no runtime
                 ports=dict(_valid_ports(endpoint)) if endpoint.ports and is_hostname(name) else _NO_PORTS,
             )
-            yield from ((int(IPv4Address(address)), running) for address in endpoint.addresses)
+            yield from ((_number(address), running) for address in endpoint.addresses)
+
+
+def _number(address: str) -> int:
+    """The record has validated the address. ``IPv4Address`` would take as long as decoding the record."""
+    return int.from_bytes(bytes(map(int, address.split("."))))
 
 
 def _valid_ports(endpoint: EndpointRecord) -> Iterator[tuple[Port, BackendPort]]:
