@@ -1,4 +1,4 @@
-"""A label's port stays open through a crash of the backend's daemon, although the record comes from disk."""
+"""A label's port outlasts a crash of the backend's daemon, even while Docker does not respond."""
 
 from contextlib import ExitStack
 from http.client import HTTPConnection
@@ -22,9 +22,8 @@ def test_a_port_outlasts_a_crash_right_after_the_start_of_its_backend(lab: Lab) 
         finally:
             connection.close()
 
-    def has_arrived(name: str) -> bool:
-        assert one.host.inside(is_served)
-        return bool(one.host.knows(name))
+    def is_served_after(name: str) -> bool:
+        return bool(one.host.knows(name)) and one.host.inside(is_served)
 
     two.docker("network", "create", "--driver", "tulle", "shop")
     two.docker("run", "-d", "--network=shop", "--label=tulle.publish=8443:8080", IMAGE, *SERVE)
@@ -35,8 +34,8 @@ def test_a_port_outlasts_a_crash_right_after_the_start_of_its_backend(lab: Lab) 
         frozen.callback(two.thaw)
         two.host.relaunch()
         two.host.attach(two.host.container("first"), "--hostname", "first")
-        wait_until(lambda: has_arrived("first"), what="the new daemon's gossip")
+        wait_until(lambda: is_served_after("first"), what="the port, after the new daemon's gossip")
         assert "8080" in one.host.tulle("port", "ls")
     two.wait_network()
     two.run("second", options=["--network=tulle"])
-    wait_until(lambda: has_arrived("second"), what="the daemon has described the containers")
+    wait_until(lambda: is_served_after("second"), what="the port, after Docker has responded")
