@@ -5,7 +5,6 @@ from collections.abc import Iterable, Sequence
 from tulle.names.hostname import UNHEALTHY
 from tulle.networks.container_reference import is_engine_id
 from tulle.networks.zones import zone_of
-from tulle.text import some_of as some_of
 
 
 def short_name(name: str, domain: str, network: str = "") -> str:
