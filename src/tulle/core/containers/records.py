@@ -110,6 +110,7 @@ class ContainerRecords:
             else:
                 self._channel.put(record)
         except UserError as error:
+            self._channel.remove(container_id)  # the outdated record could keep it ready
             name = record.name if record else container_id
             effect = f"other hosts do not list the container {name}, and it has no published ports or project"
             failures.report(work, Code.LIMIT_REACHED, effect, error)

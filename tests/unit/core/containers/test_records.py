@@ -3,6 +3,7 @@
 import math
 from unittest.mock import Mock
 
+import pytest
 from msgspec import structs
 
 from core.containers.records_rig import RecordsRig, service
@@ -161,3 +162,13 @@ def test_the_record_of_a_service_is_stored_with_its_names() -> None:
     assert any(save.key.endswith("web-1") for save in rig.channel.collect(Instant(0, 0)))
     rig.records.refresh("web-1")
     assert rig.channel.next_deadline() == math.inf
+
+
+def test_a_record_that_no_longer_fits_is_withdrawn(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The outdated record would keep an unhealthy container ready."""
+    rig = RecordsRig()
+    start(rig)
+    monkeypatch.setattr("tulle.resources.containers.channel.MAX_HOST_BYTES", 0)
+    rig.inventory.put(structs.replace(WEB, healthy=False))
+    assert rig.record(WEB.id) is None
+    rig.inventory.remove(WEB.id)
