@@ -119,8 +119,8 @@ class HurriedCluster(Cluster):
             return host == self.removed and not (self.ephemeral and self.has_fault)
         if verb == "join":
             return host not in self.members and self.is_complete
-        if verb == "remove":
-            return len(self.present) == len(HOSTS) and not self.has_fault
+        if verb == "remove":  # an ephemeral host could join again only after two leases
+            return len(self.present) == len(HOSTS) and not self.has_fault and host != self.ephemeral
         if verb in ("on-bridge", "restore"):  # tulle does not watch Podman's bridges
             hosts = {host, *words[1:]}
             return self.is_complete and hosts <= may_claim and not any(map(self.has_podman, hosts))
