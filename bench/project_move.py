@@ -6,17 +6,16 @@ service's exit on the source to its start on the target, by the engines' records
 
 import json
 import shlex
-import tempfile
+import statistics
 from datetime import datetime
 from functools import partial
-from pathlib import Path
 
 from bench.effort import effort
 from bench.interleave import in_turns, median_ratio
 from lab import Lab, Mode
 from lab.debian import Debian
 from lab.engine_image import image_archive
-from systems.install.packages import build_packages
+from systems.install.packages import build_package
 from systems.stack.cluster import cluster_with_images
 
 MEGABYTES, FILE_MEGABYTES = effort(2000, 40), 20
@@ -27,8 +26,8 @@ _FILE = {"services": {"db": _SERVICE}, "volumes": {"data": {}}, "networks": {"de
 
 
 def run() -> dict[str, float]:
-    with tempfile.TemporaryDirectory() as directory, Lab(mode=Mode.README) as lab:
-        package, _ = build_packages(Path(directory))
+    package = build_package()
+    with Lab(mode=Mode.README) as lab:
         source, target = hosts = cluster_with_images(lab, 2, package, {"idle": (image_archive(), "")})
         for host in hosts:
             host.sh(f"mkdir ~/shop; echo {shlex.quote(json.dumps(_FILE))} >~/shop/compose.yaml")
@@ -45,7 +44,11 @@ def run() -> dict[str, float]:
         seconds = in_turns(
             {name: partial(_downtime, source, target, each) for name, each in commands.items()}, ROUNDS
         )
-    return {"megabytes": MEGABYTES, "ratio": median_ratio(seconds["tulle"], seconds["by hand"])}
+    return {
+        "megabytes": MEGABYTES,
+        "seconds": round(statistics.median(seconds["tulle"]), 1),
+        "ratio": median_ratio(seconds["tulle"], seconds["by hand"]),
+    }
 
 
 def _downtime(source: Debian, target: Debian, command: str) -> float:

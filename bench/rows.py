@@ -196,7 +196,7 @@ def installation(figures: Figures) -> Iterator[Row]:
 
 def project_move(figures: Figures) -> Iterator[Row]:
     if move := figures.get("project_move"):
-        cells = {"Downtime, relative to `tar` over SSH": f"{move['ratio']:.2f}"}
+        cells = {"Downtime": f"{move['seconds']:.1f} s", "Relative to `tar` over SSH": f"{move['ratio']:.2f}"}
         yield Row(f"A volume of {move['megabytes']:.0f} MB", cells)
 
 

@@ -8,11 +8,15 @@ from lab.debian import REPOSITORY
 from lab.namespace import run
 
 
-def build_packages(directory: Path) -> tuple[Path, Path]:
-    """The package of this version, and in ``directory`` the same as a later version."""
+def build_package() -> Path:
     build = [REPOSITORY / "scripts" / "build-deb"]
     said = subprocess.run(build, check=True, text=True, stdout=subprocess.PIPE).stdout
-    package = REPOSITORY / said.split(":")[0]
+    return REPOSITORY / said.split(":")[0]
+
+
+def build_packages(directory: Path) -> tuple[Path, Path]:
+    """The package of this version, and in ``directory`` the same as a later version."""
+    package = build_package()
     files, later = directory / "files", directory / "tulle_later.deb"
     run(["dpkg-deb", "--raw-extract", package, files])
     for control in (files / "DEBIAN" / "control", files / "usr/lib/tulle/package/control"):

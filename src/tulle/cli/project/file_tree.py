@@ -6,8 +6,10 @@ import os
 import stat
 import subprocess
 import tempfile
+import threading
 import zlib
 from collections.abc import Generator, Iterable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from typing import IO
 
@@ -15,6 +17,7 @@ from tulle.errors import UserError
 from tulle.host.system.system_calls import call_libc
 
 BLOCK = 1 << 20
+SYNC_INTERVAL = 1.0
 _ZEROS = bytes(BLOCK)
 _HOST_SPECIFIC = "security.selinux"
 """The target's policy and Docker label the files there."""
@@ -119,10 +122,29 @@ def pack(root: str) -> Iterator[bytes]:
 def unpack(root: str, archive: Iterable[bytes]) -> None:
     """Raises UserError."""
     options = "--extract", "--same-owner", "--same-permissions", "--warning=no-timestamp"
-    with _tar(root, *options) as (pipe, _), suppress(BrokenPipeError):  # tar has exited, and says why
+    # After a broken pipe, tar has exited, and says why.
+    with _syncing(root), _tar(root, *options) as (pipe, _), suppress(BrokenPipeError):
         for block in archive:
             pipe.write(block)
         pipe.flush()
+
+
+@contextmanager
+def _syncing(path: str) -> Generator[None]:
+    """Write to the disk during a copy. The kernel would leave gigabytes for the final ``sync``."""
+    done = threading.Event()
+
+    def repeat() -> None:
+        while not done.wait(SYNC_INTERVAL):
+            sync(path)
+
+    with ThreadPoolExecutor(1) as pool:
+        synced = pool.submit(repeat)
+        try:
+            yield
+        finally:
+            done.set()
+        synced.result()
 
 
 @contextmanager
@@ -134,7 +156,12 @@ def _tar(
     environment = {"PATH": os.environ.get("PATH", os.defpath), "LC_ALL": "C"}  # without TAR_OPTIONS
     with tempfile.TemporaryFile() as errors:
         process = subprocess.Popen(
-            words, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=errors, env=environment
+            words,
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+            stderr=errors,
+            env=environment,
+            pipesize=BLOCK,
         )
         assert process.stdin is not None
         assert process.stdout is not None

@@ -5,16 +5,20 @@ The helper is ``tulle move-helper`` in one SSH session, and exits when that ends
 data frames that ends with a result: it follows the call ``receive``, and precedes the answer to ``send``.
 """
 
+import re
+import shutil
 import struct
 import subprocess
 import tempfile
 from collections.abc import Callable, Generator, Iterable, Iterator
 from contextlib import contextmanager, suppress
+from pathlib import Path
 from typing import IO, Any, Concatenate, get_type_hints
 
 import msgspec
 
 from tulle import __version__
+from tulle.cli.project.file_tree import BLOCK
 from tulle.cli.project.move_host import MoveHost
 from tulle.deploy.ssh import MARK, Caller, SshShell
 from tulle.errors import UserError
@@ -132,6 +136,20 @@ class _Closed(UserError):
 class Connection(SshShell):
     """An SSH connection on which helpers can be started."""
 
+    _ciphers: tuple[str, ...] = ()
+
+    def prefer_fast_cipher(self) -> None:
+        """Put AES-GCM first among the ciphers that the user's settings allow, if this CPU has instructions
+        for it. OpenSSH prefers ChaCha20, which then takes most of a copy's CPU time."""
+        if shutil.which("ssh") and "aes" in Path("/proc/cpuinfo").read_text().split():
+            options: Any = {"stdin": subprocess.DEVNULL, "capture_output": True, **self._process_options()}
+            settings = subprocess.run([*self._ssh(), "-G", "--", self.name], check=False, **options).stdout
+            if allowed := re.search(r"^ciphers (\S+)", settings.decode(errors="replace"), re.MULTILINE):
+                self._ciphers = tuple(sorted(allowed[1].split(","), key=lambda name: "-gcm" not in name))
+
+    def _ssh(self) -> list[str]:
+        return [*super()._ssh(), *(["-c", ",".join(self._ciphers)] if self._ciphers else [])]
+
     @classmethod
     @contextmanager
     def to(cls, target: str) -> Generator[Connection]:
@@ -139,6 +157,7 @@ class Connection(SshShell):
         with tempfile.TemporaryDirectory(prefix="tulle-") as directory:
             caller.own(directory)
             connection = cls(target, f"{directory}/control", caller)
+            connection.prefer_fast_cipher()
             connection.open()
             try:
                 yield connection
@@ -151,7 +170,9 @@ class Connection(SshShell):
         words = self._command_line("tulle move-helper")
         with tempfile.TemporaryFile() as errors:
             # In a session of its own, so that the source can be started again after Ctrl-C.
-            process = subprocess.Popen(words, stderr=errors, start_new_session=True, **options)
+            process = subprocess.Popen(
+                words, stderr=errors, start_new_session=True, pipesize=BLOCK, **options
+            )
             assert process.stdin is not None
             assert process.stdout is not None
             try:

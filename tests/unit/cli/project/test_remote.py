@@ -10,7 +10,8 @@ import pytest
 from tulle.api.client import Client
 from tulle.cli.project.move_host import MoveHost
 from tulle.cli.project.move_values import Item, Journal
-from tulle.cli.project.remote import RemoteSide, Side, serve
+from tulle.cli.project.remote import Connection, RemoteSide, Side, serve
+from tulle.deploy.ssh import Caller
 from tulle.errors import UserError
 
 
@@ -57,3 +58,16 @@ def test_the_helper_stays_usable_after_an_error(sides: dict[str, Side]) -> None:
     with pytest.raises(UserError, match=r"^on h2: tar: .*No such file"):
         list(sides["there"].send(0))
     assert sides["there"].call(MoveHost.journal) is None
+
+
+@pytest.mark.parametrize("has_aes", [True, False])
+def test_only_an_allowed_cipher_is_preferred(
+    has_aes: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (ssh := tmp_path / "ssh").write_text("#!/bin/sh\necho user root; echo ciphers chacha20,aes256-gcm\n")
+    ssh.chmod(0o755)
+    monkeypatch.setenv("PATH", str(tmp_path))
+    monkeypatch.setattr(Path, "read_text", lambda _: "flags : sse" + " aes" * has_aes)
+    connection = Connection("h2", "control", Caller(None))
+    connection.prefer_fast_cipher()
+    assert ("-c aes256-gcm,chacha20 " in " ".join(connection._command_line("true"))) is has_aes
