@@ -166,7 +166,7 @@ def test_kamals_commands(cluster: list[Engine]) -> None:
 def test_komodos_commands(cluster: list[Engine]) -> None:
     """As in bin/periphery/src/api/compose.rs of Komodo 2.3."""
     services = {name: SERVER | {"hostname": name} for name in ("db", "web")}
-    for engine, stack, extra in zip(cluster, "ab", ("--scale web=0", "--scale db=0"), strict=True):
+    for engine, stack, extra in zip(cluster, "ab", ("--no-deps db", "--no-deps web"), strict=True):
         directory = write_project(engine, stack, SPANNING | {"name": stack, "services": services})
         type_command(
             engine, directory, f"docker compose -p blog -f compose.yaml --env-file .env up -d {extra}"

@@ -17,8 +17,10 @@ from systems.install.engine_packages import IN_THE_LAB, PACKAGES
 from systems.install.two_hosts import can_log_in
 from testlib.health import assert_healthy
 
-PAGE = (REPOSITORY / "docs" / "deploy.md").read_text().split("\n## ")[1]
-COMPOSE_FILE, SET_UP, SCRIPT, DEPLOY, GO_BACK = re.findall(r"^```\w+\n(.*?)^```", PAGE, re.M | re.S)
+PAGE = (REPOSITORY / "docs" / "deploy.md").read_text().partition("### Kamal")[0]
+LOOP, COMPOSE_FILE, SET_UP, SCRIPT, DEPLOY, GO_BACK, REMOTE = re.findall(
+    r"^```\w+\n(.*?)^```", PAGE, re.M | re.S
+)
 DOCKERFILE = """FROM scratch
 ADD busybox.tar /
 COPY index.html /www/
@@ -95,6 +97,9 @@ def test_the_guide(lab: Lab, debian_packages: tuple[Path, Path]) -> None:
 
     laptop.enter(GO_BACK)
     assert laptop.served_versions() == {"1"}
+    laptop.enter(LOOP.replace("break", "exit 1"))
+    laptop.enter(REMOTE)
+    assert (images(first), images(second)) == (["postgres:17", "shop-web:1"], ["shop-web:1"])
     assert "host-drained" not in first.sh("tulle status").stdout
     assert first.sh("docker exec shop-db-1 hostname").stdout == database
     assert_healthy(*hosts)
