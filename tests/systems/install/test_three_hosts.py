@@ -13,6 +13,7 @@ import pytest
 
 from lab import Lab, wait_until
 from lab.debian import Debian
+from systems.install.two_hosts import can_log_in
 from systems.stack import images
 from systems.stack.cluster import cluster_with_images
 from testlib import interrupted_move
@@ -60,6 +61,20 @@ def enter(host: Debian, command: str, check: bool = True) -> int:
     return done.returncode
 
 
+def move_with_sudo(source: Debian, service: str, target: Debian) -> None:
+    """On a terminal, as a user who is not root on either host. The target asks for a password."""
+    target.sh("useradd -m bob; echo bob:secret | chpasswd; echo 'bob ALL=(ALL) ALL' >/etc/sudoers.d/bob")
+    can_log_in(source, target, user="bob")
+    source.sh("useradd -m alice; echo 'alice ALL=(ALL) NOPASSWD: ALL' >/etc/sudoers.d/alice")
+    source.sh("cp -r ~/.ssh ~alice; chown -R alice ~alice")
+    source.sh("echo 127.0.1.1 $(hostname) >>/etc/hosts")  # otherwise sudo's warning looks like a prompt
+    command = f"runuser -u alice -- sudo tulle project move shop {service} bob@{target.address}"
+    status, said = source.typed(command, ": ", "secret", "y", "y")
+    print(said)
+    assert status == 0
+    assert "only in its container: /www/index.html" in said  # the application writes it at each start
+
+
 def inside(host: Debian, service: str, script: str) -> str:
     return host.sh(f"docker exec shop-{service}-1 sh -c {shlex.quote(script)}").stdout.strip()
 
@@ -97,7 +112,7 @@ def test_a_stack_spreads_to_three_hosts_and_loses_no_row(
     for other in (second, third):
         enter(first, f"ssh {other.address} mkdir shop; scp -q compose.yaml proxy.conf {other.address}:shop")
     enter(first, f"tulle project move shop db root@{second.address} --yes")
-    enter(first, f"tulle project move shop web root@{third.address} --yes")
+    move_with_sudo(first, "web", third)
     wait_until(lambda: inside(first, "api", f"{PSQL} 'select 1'"), 120, "the database is back")
     for host in (third, second, first):
         enter(host, "tulle project up")

@@ -15,7 +15,6 @@ from systems.compose.compose_executable import TEMPORARY, executable
 
 IMPORT_OPTIONS = "--change", 'ENTRYPOINT ["/entrypoint"]'
 _DATABASE = """
-echo postgres:x:999:0::/tmp:/bin/sh >>/etc/passwd
 export PGDATA=/var/lib/postgresql/data
 if [ ! -e $PGDATA/PG_VERSION ]; then
   echo "$POSTGRES_PASSWORD" >/tmp/password
@@ -96,6 +95,7 @@ def postgres(directory: Path) -> Path:
         "entrypoint": _script(_DATABASE.format(bin=prefix / "bin")),
         "bin/pg_isready": _script(f'exec {prefix}/bin/pg_isready "$@"'),
         "bin/locale": _script(""),
+        "etc/passwd": "root:x:0:0:root:/root:/bin/sh\npostgres:x:999:0::/tmp:/bin/sh\n",
     }
     shared = [path for path in (prefix / "share").iterdir() if path.name not in ("doc", "man", "terminfo")]
     files = with_libraries(*(prefix / name for name in names))
