@@ -82,4 +82,5 @@ def test_it_lists_the_data_that_other_hosts_would_lose_before_it_asks(
     errors = tulle("cluster", "leave", option).err
     assert left.called is leaves
     assert "the data of db of shop (the volume shop_data) leaves the cluster" in errors
+    assert errors.split("`")[1] == "tulle project move shop db SSH_TARGET"
     assert "blog" not in errors

@@ -13,8 +13,9 @@ from tulle.resources.containers.claim_commands import takeover
 from tulle.resources.containers.claim_plan import CLONE_AFTER, plan
 from tulle.resources.containers.claims import ending, statement, with_volumes
 from tulle.resources.containers.data_owners import Cause, DataOwners
+from tulle.resources.containers.departures import after_departure
 from tulle.resources.containers.observations import Access, Directory, LocalContainer, Mount, Observations
-from tulle.resources.containers.record import Claim, ClaimKind, Location, Storage, Volume
+from tulle.resources.containers.record import Claim, ClaimKind, HostRecord, Location, Storage, Volume
 
 ME, OTHER = PeerName(2), PeerName(1)
 MEMBERS = {ME, OTHER}
@@ -154,6 +155,28 @@ def test_a_host_that_has_left_and_returns_without_its_state_gets_its_claims_back
     lost = structs.replace(statement(ClaimKind.LOST, claim(ME, INIT)), host=OTHER)
     assert own(planned([lost], observed(INIT))) == [("data", "db")]
     assert own(planned([lost], observed())) == []
+
+
+@pytest.mark.parametrize("previous", [ME, PeerName(3)])
+@pytest.mark.parametrize("kind", [ClaimKind.OUTDATED, ClaimKind.DATA])
+def test_an_outdated_copy_stays_so_when_its_host_leaves_and_joins_again(
+    previous: PeerName, kind: ClaimKind
+) -> None:
+    """A host that was off has not marked its copy. The owner deletes its volume meanwhile."""
+    before = [claim(previous, DATA, disk=ME, kind=kind), claim(OTHER, DATA, generation=2)]
+    kept = after_departure(HostRecord(host=previous), before, [], {previous, OTHER})
+    alone = Observations(host=OTHER, project="shop", members={OTHER})
+    kept = plan([structs.replace(each, host=OTHER) for each in kept], alone, {}, 0).claims
+    assert not DataOwners(kept, {OTHER}).refusal(OTHER, db(DATA))
+    for brought in ([], [claim(ME, DATA, generation=0)]):
+        claims = planned([*kept, *brought], observed(DATA, volumes=[DATA]))
+        assert DataOwners(claims, MEMBERS).refusal(ME, db(DATA)).cause is Cause.OUTDATED
+    if previous != ME:
+        left = plan(claims, structs.replace(alone, members=MEMBERS), {}, 0).claims
+        assert ClaimKind.LOST not in {each.kind for each in left}
+    others = [each for each in claims if each.host != ME]
+    revived = [*others, *takeover(DataOwners(claims, MEMBERS), ME, "shop", "db", [])]
+    assert own(planned(revived, observed(DATA, containers=[db(DATA)]))) == [("data", "db")]
 
 
 def test_a_directory_from_a_common_machine_image_makes_no_previous_peer_id() -> None:

@@ -76,13 +76,17 @@ def _state_of_host(claim: dict[str, Any]) -> str:
 def note_lost_data(session: Session) -> None:
     """List the data whose hosts have left the cluster, after a command that removes a host."""
     for lost in _claims_with("lost", session.client):
-        note(_about_loss(lost, f"was on {lost['host']}, so no host starts that service now"))
+        note(f"{_warning(lost)} was on {lost['host']}, so no host starts that service now; {_remedies(lost)}")
 
 
 def data_that_would_leave(client: Client) -> list[str]:
     """A warning for each service whose data other hosts need, before this host leaves the cluster."""
-    consequence = "leaves the cluster with this host, so no other host starts that service"
-    return [_about_loss(claim, consequence) for claim in _claims_with("needed", client)]
+    return [
+        f"{_warning(claim)} leaves the cluster with this host, so no other host starts that service. To keep"
+        f" it, run `tulle project move {_subject(claim)} SSH_TARGET` before you leave. Otherwise,"
+        f" {_remedies(claim)}"
+        for claim in _claims_with("needed", client)
+    ]
 
 
 def _claims_with(flag: str, client: Client) -> list[dict[str, Any]]:
@@ -92,13 +96,19 @@ def _claims_with(flag: str, client: Client) -> list[dict[str, Any]]:
         return []
 
 
-def _about_loss(claim: dict[str, Any], consequence: str) -> str:
-    subject = f"{shell_word(claim['project'])} {shell_word(claim['service'])}"
+def _warning(claim: dict[str, Any]) -> str:
+    return f"warning: the data of {claim['service']} of {claim['project']} ({claim['detail']})"
+
+
+def _remedies(claim: dict[str, Any]) -> str:
     return (
-        f"warning: the data of {claim['service']} of {claim['project']} ({claim['detail']}) {consequence}."
-        f" Restore it on a host, and run `tulle project claim {subject}` there; or run `tulle project release"
-        f" {subject}` to start without it"
+        f"restore it on a host, and run `tulle project claim {_subject(claim)}` there; or run `tulle project"
+        f" release {_subject(claim)}` to start without it"
     )
+
+
+def _subject(claim: dict[str, Any]) -> str:
+    return f"{shell_word(claim['project'])} {shell_word(claim['service'])}"
 
 
 @click.command()

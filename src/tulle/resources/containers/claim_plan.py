@@ -130,10 +130,19 @@ class _Planner:
                 self._put(structs.replace(twin, previous_host=twin.host))
 
     def _recover_lost(self) -> None:
-        """A host that has left deletes its state, and may join again with its peer ID and its data."""
-        known = {claim.service for claim in (*self._mine(ClaimKind.DATA), *self._mine(ClaimKind.OUTDATED))}
+        """A host that has left deletes its state, and may join again with its data and its outdated copies.
+        ``_inherit`` finds the data if the host has another peer ID then."""
+        on_data, marked = (
+            self._mine(ClaimKind.DATA),
+            {mark.service for mark in self._mine(ClaimKind.OUTDATED)},
+        )
         for lost in filter(None, (claim.about for claim in self._owners.of_kind(ClaimKind.LOST))):
-            if lost.host == self._me and lost.service not in known and self._is_here(lost):
+            ranks = [claim.generation for claim in on_data if claim.service == lost.service]
+            if lost.service in marked or not self._is_here(lost):
+                continue
+            if lost.kind is ClaimKind.OUTDATED and max(ranks, default=PROVISIONAL) == PROVISIONAL:
+                self._put(lost)
+            elif lost.kind is ClaimKind.DATA and lost.host == self._me and not ranks:
                 self._put(structs.replace(lost, generation=PROVISIONAL))
 
     def _is_here(self, claim: Claim) -> bool:
@@ -319,6 +328,10 @@ class _Planner:
                 is_needed = not (
                     owners.endings.of(about) or self._is_due(("back", own.key), KEPT_AFTER_RETURN)
                 )
+            elif about.kind is ClaimKind.OUTDATED:  # until it is back under another peer ID
+                decided = *owners.outdated(), *(each for each in owners.standing if each.generation >= FIRST)
+                here = {location for each in decided for location in each.locations if location.fingerprint}
+                is_needed = bool(about.locations) and not here >= set(about.locations)
             elif own.kind is ClaimKind.LOST:
                 is_needed = about in owners.standing or about in owners.beaten
             elif about.host in members:

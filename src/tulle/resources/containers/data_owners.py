@@ -43,9 +43,11 @@ class DataOwners:
         self.lost: dict[Claim, str] = {
             claim.about: claim.detail
             for claim in self.of_kind(ClaimKind.LOST)
-            if claim.about is not None and claim.about.host not in members
+            if claim.about is not None
+            and claim.about.kind is ClaimKind.DATA
+            and claim.about.host not in members
         }
-        """The claims of hosts that have left, each with the name of its host."""
+        """The claims on data of hosts that have left, each with the name of its host."""
         on_data = [*self.of_kind(ClaimKind.DATA), *self.lost]
         inherited = {(claim.previous_host, claim.service) for claim in on_data}
         self.standing: list[Claim] = []

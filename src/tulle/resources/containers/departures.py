@@ -6,6 +6,8 @@ statements of its own, and ``claim_plan`` removes the duplicates later.
 
 from collections.abc import Sequence, Set
 
+from msgspec import structs
+
 from tulle.mesh.peername import PeerName
 from tulle.resources.containers.claims import ending, statement, volumes_of
 from tulle.resources.containers.data_owners import DataOwners
@@ -30,6 +32,10 @@ def after_departure(
     kept += [
         ending(other) for claim in standing for other in owners.overruled_by(claim) if other in owners.beaten
     ]
+    # A host that leaves deletes its state, and may join again with its outdated copies.
+    unmarked = (claim for claim in owners.beaten if claim.host == host)
+    marks = [structs.replace(claim, kind=ClaimKind.OUTDATED, subject=claim.service) for claim in unmarked]
+    kept += [statement(ClaimKind.LOST, mark, departed.name) for mark in (*marks, *owners.outdated(host))]
     if is_elsewhere(host, claims, containers):
         kept += [statement(ClaimKind.LOST, claim, departed.name) for claim in standing]
     return kept

@@ -140,7 +140,7 @@ class ClaimKind(StrEnum):
     OUTDATED = "outdated"
     """The subject is a service whose ``volumes`` on this host have lost. Only a command revives them."""
     LOST = "lost"
-    """Stands in for the claim in ``about``, whose host has left the cluster with the data."""
+    """Stands in for the claim in ``about``, whose host has left with the data or an outdated copy."""
     ENDED = "ended"
     """Cancels the claim in ``about`` until its host has heard of that. Only a claim's host can remove it."""
 
