@@ -132,6 +132,26 @@ def test_lost_and_outdated_data_is_left_out() -> None:
         assert reason in left_out.reason
 
 
+def test_a_backup_that_was_restored_here_is_used(tmp_path: Path) -> None:
+    def host_of_db(*claims: Claim) -> str:
+        mount = MountSpec(target="/data", volume="data", source=str(tmp_path / "_data"))
+        spec = ServiceSpec(name="db", mounts=[mount])
+        db = planned_service(spec, PlacementBody(project="shop", services=[spec]))
+        return hosts_of(plan(H2, [db], claims, [replica(H1, "web")]))["db"]
+
+    assert host_of_db() == "h1"
+    (tmp_path / "_data").mkdir()
+    assert host_of_db() == "h1"
+    (tmp_path / "_data/rows").touch()
+    assert host_of_db() == "h2"
+    assert host_of_db(claim(H2, DB, ClaimKind.OUTDATED)) == "h1"
+
+
+def test_a_new_service_avoids_a_host_with_an_outdated_copy() -> None:
+    outdated = [claim(H1, DB, ClaimKind.OUTDATED)]
+    assert hosts_of(plan(H2, [DB], outdated, [replica(H1, "web")])) == {"db": "h2"}
+
+
 def test_labels() -> None:
     result = plan(
         H1, [Service(name="web", label="H2 h3, h33"), Service(name="agent", label="*")], named=["web"]

@@ -53,6 +53,15 @@ class Service(msgspec.Struct, frozen=True, kw_only=True):
     def written(self) -> list[Mount]:
         return [mount for mount in self.mounts if mount.access is Access.WRITES]
 
+    @property
+    def has_restored_files(self) -> bool:
+        """Whether this host has data for it. Gossip lacks a backup that was restored without Compose."""
+        return any(
+            mount.has_files
+            and (mount.volume.storage is Storage.NAMED or mount.source in self.store_directories)
+            for mount in self.written
+        )
+
 
 class Rule(StrEnum):
     DATA = "data"
@@ -243,6 +252,9 @@ class _Planner:
         if has_label and (not has_data or len(allowed) == 1):
             labelled = [service.name for service in group if service.label is not None]
             return _Decision(allowed, Rule.LABEL, f"label {HOSTS} of {labelled[0]}")
+        outdated = self._with_outdated_copy(group)
+        if self._me in allowed - outdated and any(service.has_restored_files for service in group):
+            return _Decision({self._me}, Rule.DATA, "has files in its volumes")
         present = allowed & {replica.host for replica in self._cluster.replicas if replica.service in names}
         if has_data and present:
             present = {self._me if self._me in present else min(present, key=self._order)}
@@ -253,11 +265,17 @@ class _Planner:
         with_project = {replica.host for replica in self._cluster.replicas}
         with_project |= {claim.host for claim in self._owners.standing}
         usable = {
-            host for host in allowed if self._hosts[host].connected and not self._hosts[host].is_ephemeral
+            host
+            for host in allowed - outdated
+            if self._hosts[host].connected and not self._hosts[host].is_ephemeral
         }
         # With a label, "here" would start the data on each listed host.
         candidates = usable & with_project or ((usable or allowed) if has_label else {self._me})
         return _Decision({min(candidates, key=self._order)}, Rule.NEW, "new")
+
+    def _with_outdated_copy(self, group: Sequence[Service]) -> set[PeerName]:
+        volumes = [mount.volume for service in group for mount in service.written]
+        return {mark.host for mark in self._owners.outdated() if any(covers(mark, each) for each in volumes)}
 
     # -- the result ------------------------------------------------------------------------------------------
 
