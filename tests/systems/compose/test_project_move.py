@@ -18,7 +18,12 @@ from testlib.interrupted_move import AFTER_CLAIM, BEFORE_CLAIM, KILL
 SERVICES: dict[str, dict[str, Any]] = {
     "db": {"volumes": ["data:/data", "./files/uploads:/uploads"]},
     "backup": {"volumes": ["data:/data:ro", "/unused"], "network_mode": "service:db"},
-    "web": {},
+    "web": {"restart": "always"},
+    "restore": {
+        "profiles": ["restore"],
+        "volumes": ["data:/data"],
+        "command": "sh -c 'echo old >/data/rows'",
+    },
 }
 
 
@@ -117,12 +122,14 @@ def test_a_move_copies_again_keeps_old_copies_and_recovers(lab: Lab) -> None:
 def test_files_that_are_only_in_a_container_are_never_deleted(lab: Lab) -> None:
     shop = Shop(lab)
     first, second = shop.engines
+    shop.sh(first, "docker-compose --profile restore create restore")
     for name in ("shop-db-1", "shop-web-1"):
         first.inside(name, "sh", "-c", "mkdir -p /store /empty; echo row >/store/rows; touch /marker")
     assert "only in its container, and would not move: /store/rows. " in shop.move(first, second).stderr
     shop.assert_complete(first)
     moved = shop.move(first, second, options=["--leave-container-files"])
     shop.assert_complete(second)
+    assert second.inspect("shop-restore-1")["State"]["Status"] == "created"
     (image,) = re.findall(r"`docker image rm (\S+)` there deletes", moved.stdout)
     assert first.docker("run", "--rm", image, "cat", "/store/rows").stdout == "row\n"
 
@@ -131,6 +138,7 @@ def test_files_that_are_only_in_a_container_are_never_deleted(lab: Lab) -> None:
     shop.wait_known("web", first, second)
     assert "`docker rm shop-web-1` deletes them" in shop.sh(first, "tulle project up").stderr
     assert shop.running(first) == []
+    assert first.inspect("shop-web-1")["HostConfig"]["RestartPolicy"]["Name"] == "unless-stopped"
     assert shop.sh(first, "docker cp shop-web-1:/store/rows - | tar -xO").stdout == "row\n"
 
 

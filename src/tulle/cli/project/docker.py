@@ -83,6 +83,14 @@ class _Config(msgspec.Struct, frozen=True, rename="pascal"):
     labels: dict[str, str] | None = None
 
 
+class _RestartPolicy(msgspec.Struct, frozen=True, rename="pascal"):
+    name: str = ""
+
+
+class _HostConfig(msgspec.Struct, frozen=True, rename="pascal"):
+    restart_policy: _RestartPolicy = _RestartPolicy()
+
+
 class Container(msgspec.Struct, frozen=True, rename="pascal"):
     """A part of ``docker inspect``."""
 
@@ -92,6 +100,7 @@ class Container(msgspec.Struct, frozen=True, rename="pascal"):
     state: _State
     config: _Config
     mounts: list[_ContainerMount] = []
+    host_config: _HostConfig = _HostConfig()
 
     @property
     def shown(self) -> str:

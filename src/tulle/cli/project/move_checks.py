@@ -159,7 +159,8 @@ def _existing(container: Container, location: Location) -> Service:
         for mount in container.mounts
         if mount.type in ("bind", "volume")
     ]
-    return Service(image=structs.replace(_image(container.image), name=container.config.image), mounts=mounts)
+    image = structs.replace(_image(container.image), name=container.config.image)
+    return Service(image=image, mounts=mounts, is_active=container.state.running)
 
 
 def _location_of(container: Container) -> Location:
@@ -168,7 +169,8 @@ def _location_of(container: Container) -> Location:
         [_relative(path, directory) for path in container.label(f"{PROJECT}.{key}").split(",") if path]
         for key in ("config_files", "environment_file")
     )
-    if _DEFAULT_FILES.issuperset(files):  # then each host may have its own override file
+    # If Compose has found the files by itself, each host may have its own override file.
+    if set(files) == {name for name in _DEFAULT_FILES if path_exists(Path(directory, name))}:
         files = []
     return Location(project=container.label(PROJECT), directory=directory, files=files, env_files=env_files)
 
@@ -190,8 +192,9 @@ def survey_target(source: Source, directory: str) -> Target:
             f"{location.directory} does not exist; copy the project's files there without its data, or"
             " specify its directory with --directory"
         )
-    config = *compose_words(location), "config", "--format", "json", *source.services
-    done = docker.run(*config, directory=location.directory)
+    config = *compose_words(location), "config", "--format", "json"
+    enabled = docker.Project.parse(docker.run(*config, directory=location.directory).stdout).services
+    done = docker.run(*config, *source.services, directory=location.directory)  # enables their profiles
     defined, services = docker.Project.parse(done.stdout), {}
     for spec in (spec for spec in defined.specs() if spec.name in source.services):
         if defined.services[spec.name].is_scaled_to_zero:
@@ -214,6 +217,7 @@ def survey_target(source: Source, directory: str) -> Target:
                 )
                 for mount in spec.mounts
             ],
+            is_active=spec.name in enabled,
             label=spec.labels.get(HOSTS),
         )
     return Target(location=location, services=services, warnings=done.stderr.strip())

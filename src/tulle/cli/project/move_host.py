@@ -123,9 +123,13 @@ class MoveHost:
         for container in sorted(found, key=lambda each: each.state.started_at):
             docker.run("docker", "start", container.id)
 
-    def start(self) -> None:
-        up = "up", "-d", "--no-deps", "--no-build", "--pull", "never", *self._services
-        docker.run(*move_checks.compose_words(self._location), *up, directory=self._location.directory)
+    def start(self, inactive: list[str]) -> None:
+        """The ``inactive`` services get a container, but do not start."""
+        up = *move_checks.compose_words(self._location), "up", "--no-deps", "--no-build", "--pull", "never"
+        active = [name for name in self._services if name not in inactive]
+        for option, services in (("-d", active), ("--no-start", inactive)):
+            if services:
+                docker.run(*up, option, *services, directory=self._location.directory)
 
     def remove_containers(self) -> None:
         """Otherwise a restart policy could start them with the outdated copy. Their volumes stay, and their

@@ -72,7 +72,11 @@ class Move:
             )
         self.services = sorted({member.service for member in ours.members})
         self._claimed = [name for name in self.services if name in ours.owners]
-        self.is_done = not ours.members and bool(theirs.members) and ours.owners.get(service) != ours.peer
+        self.is_done = not ours.members and (
+            ours.owners[service] == theirs.peer and bool(theirs.members)
+            if service in ours.owners
+            else bool(target.call(MoveHost.running))
+        )
         """Whether an earlier command has finished the move."""
         if not ours.members and not self.is_done:
             raise UserError(
@@ -109,6 +113,12 @@ class Move:
                 " network first"
             )
         arriving = self.target.call(MoveHost.survey_target, leaving, directory)
+        # A job in a profile, such as a restore, must not run again over the copy.
+        self.inactive = [
+            name
+            for name, service in leaving.services.items()
+            if not (service.is_active or arriving.services[name].is_active)
+        ]
         if not self.has_moved:
             move_checks.compare(leaving, arriving, self.target.name, copy_image)
             self.target.call(MoveHost.check_destinations, leaving)
@@ -151,8 +161,11 @@ class Move:
                 self._show(f"the data on {self.source.name} was used meanwhile, so it is copied again")
             if (journal := self._copy()) is not None:
                 self._hand_over(journal)
-        self._show(f"starting {', '.join(self.services)} on {self.target.name}")
-        self.target.call(MoveHost.start)
+        for name in self.inactive:
+            self._show(f"{name} is in a profile and was not running; `tulle project up {name}` starts it")
+        if active := [name for name in self.services if name not in self.inactive]:
+            self._show(f"starting {', '.join(active)} on {self.target.name}")
+        self.target.call(MoveHost.start, self.inactive)
         self.source.call(MoveHost.stop)
         self.source.call(MoveHost.remove_containers)
         self.source.call(MoveHost.write_journal, None)

@@ -39,10 +39,12 @@ class Service(msgspec.Struct, frozen=True, kw_only=True):
     """A service as its container on the source has it, or as the Compose file on the target defines it.
 
     The ``source`` of a bind mount is relative if it is inside the project. ``label``: ``tulle.hosts``.
+    ``is_active``: it runs on the source, or needs no further profile on the target.
     """
 
     image: Image
     mounts: list[MountSpec]
+    is_active: bool
     label: str | None = None
 
 

@@ -222,6 +222,8 @@ def _remove_replaced(session: Session, body: PlacementBody, selected: Sequence[s
         reason = f"because {replica.service} is ready on another host"
         found = docker.inspect("container", [replica.id], docker.Container)
         if paths := [path for container in found for path in container_files.possible_data(container)]:
+            if found[0].host_config.restart_policy.name == "always":  # Docker would start it at boot
+                docker.run("docker", "update", "--restart=unless-stopped", replica.id)
             note(
                 f"stopped {replica.name}, {reason}. It has files in {some_of(paths)};"
                 f" `docker rm {replica.name}` deletes them"

@@ -28,6 +28,8 @@ class Shop:
 
     def __init__(self, root: Path) -> None:
         self.root, self.image = root, "application"
+        self.owner, self.runs, self.has_profile = "h1", True, False
+        self.commands: list[tuple[str, ...]] = []
         self.mounts: list[DataMount] = []
         self.data: list[MountedData] = []
         self.written: list[str] = []
@@ -47,19 +49,19 @@ class Shop:
 
     def check(self) -> Move:
         move = Move(
-            self._side("h1", [Member("id", "db", self.data)]), self._side("h2", []), "shop", "db", print
+            self.side("h1", [Member("id", "db", self.data)]), self.side("h2", []), "shop", "db", print
         )
         move.check(str(self.root / "h2"), "{}")
         return move
 
-    def _side(self, host: str, members: list[Member]) -> Side:
+    def side(self, host: str, members: list[Member]) -> Side:
         group = Group(
             peer=host,
             host=host,
             is_ephemeral=False,
             connected=["h1", "h2"],
             members=members,
-            owners={"db": "h1"},
+            owners={"db": self.owner},
         )
         client = create_autospec(Client, instance=True)
         client.get.return_value = msgspec.json.encode(group)
@@ -67,6 +69,7 @@ class Shop:
         return Side(MoveHost(client, str(self.root / host)))
 
     def docker(self, *words: str, **_options: object) -> subprocess.CompletedProcess[str]:
+        self.commands.append(words)
         output = "GNU" if words[0] == "tar" else ""
         match words[1:3]:
             case "context", "inspect":
@@ -75,6 +78,8 @@ class Shop:
                 output = json.dumps([self._container()])
             case "image", "inspect":
                 output = '[{"Id": "image"}]'
+            case "compose", "-p" if self.has_profile and words[-1] != "db":
+                output = '{"name": "shop"}'
             case "compose", "-p":
                 output = json.dumps(
                     {"name": "shop", "services": {"db": self._service()}, "networks": self.networks}
@@ -88,11 +93,12 @@ class Shop:
 
     def _container(self) -> dict[str, object]:
         labels = {PROJECT: "shop", f"{PROJECT}.working_dir": str(self.root / "h1")}
+        labels[f"{PROJECT}.config_files"] = str(self.root / "h1/compose.yaml")
         return {
             "Id": "id",
             "Name": "/shop-db-1",
             "Image": "image",
-            "State": {"Running": True, "StartedAt": "2027-01-01"},
+            "State": {"Running": self.runs, "StartedAt": "2027-01-01"},
             "Config": {"Image": self.image, "Labels": labels},
             "Mounts": [
                 {
@@ -160,6 +166,27 @@ def test_an_external_network_must_exist_on_the_target(shop: Shop) -> None:
     shop.networks = {"proxy": {"name": "traefik", "external": True}}
     with pytest.raises(UserError, match="db needs the external network traefik"):
         shop.check()
+
+
+@pytest.mark.parametrize(("runs", "option"), [(True, "-d"), (False, "--no-start")])
+def test_a_finished_job_in_a_profile_does_not_run_again(shop: Shop, runs: bool, option: str) -> None:
+    shop.runs, shop.has_profile = runs, True
+    move = shop.check()
+    move.target.call(MoveHost.start, move.inactive)
+    assert [words[-2:] for words in shop.commands if "up" in words] == [(option, "db")]
+
+
+def test_an_override_file_that_the_source_leaves_out_stays_out(shop: Shop) -> None:
+    (shop.root / "h1/compose.yaml").touch()
+    assert shop.check().leaving.location.files == []
+    (shop.root / "h1/compose.override.yaml").touch()
+    assert shop.check().leaving.location.files == ["compose.yaml"]
+
+
+def test_a_refused_container_on_the_target_is_not_a_finished_move(shop: Shop) -> None:
+    shop.owner = "h3"
+    with pytest.raises(UserError, match="h1 has no container of the service db"):
+        Move(shop.side("h1", []), shop.side("h2", [Member("id", "db", [])]), "shop", "db", print)
 
 
 def test_a_snapshot_that_the_stop_writes_to_an_anonymous_volume_is_not_left_behind(shop: Shop) -> None:
