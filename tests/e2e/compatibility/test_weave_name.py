@@ -119,6 +119,13 @@ def test_a_host_that_joins_the_domain_weave_local_gets_weave_nets_names(lab: Lab
     assert "state UP" in box.run("ip", "link", "show", "ethwe").stdout
     assert "state UP" in second.run("ip", "link", "show", "weave").stdout
 
+    second.tulle("daemon", "stop")
+    refusal = second.refuses("daemon", "run").stderr
+    second.tulle("daemon", "run", *refusal.partition("start it with ")[2].partition(". ")[0].split())
+    later = second.container("later")
+    WeaveHost(second)(f"attach {later.reference}")
+    assert "state UP" in later.run("ip", "link", "show", "ethwe").stdout
+
 
 @pytest.mark.parametrize("command", ["init", "join --unauthenticated 10.99.0.77"])
 def test_a_host_that_weave_net_uses_is_not_set_up(lab: Lab, command: str) -> None:

@@ -34,11 +34,16 @@ cat >/usr/local/bin/weave <<'END'
 docker network rm weave
 ip link delete weave
 ip link delete vethwe-bridge
+kill $(systemctl show --value --property=MainPID weave) # its `docker attach` ends with the router
+sleep 2
 END
 chmod +x /usr/local/bin/weave
 cat >/etc/systemd/system/weave.service <<'END'
 [Service]
+ExecStartPre=-/bin/ip link add weave type bridge
+ExecStartPre=-/bin/ip link add vethwe-bridge master weave type veth peer name vethwe-datapath
 ExecStart=/bin/sleep infinity
+Restart=always
 [Install]
 WantedBy=multi-user.target
 END
@@ -156,6 +161,7 @@ def test_a_launch_returns_at_boot_until_it_is_stopped(lab: Lab, debian_packages:
     )
     process = daemon_process(machine)
     machine.sh(first_launch)
+    assert "launch with that password" in machine.sh("weave launch", check=False).stderr
     assert daemon_process(machine) == process
 
     machine.sh("tulle set --log-level debug; weave stop")

@@ -55,14 +55,15 @@ def launch_service(session: Session, flags: Mapping[str, Any], options: LaunchOp
     wanted = {field: _as_setting(field, flags[field], options) for field in flags.keys() & _FIELDS}
     if "http_addr" in flags or "proxy_listen" in flags:  # Weave Net needs no option to open these
         wanted["insecure_listeners"] = "1"
-    if is_running and "password" in wanted and wanted["password"] != stored.get("password"):
-        require_same_cluster(session, {}, password=options.password)
+    sets_password = "password" in (*wanted, *launched_fields(before))
+    if is_running and sets_password and wanted.get("password") != stored.get("password"):
+        if wanted.pop("password", None) is not None:  # if it is right, the daemon has it in its password file
+            require_same_cluster(session, {}, password=options.password)
         if "password" in stored and not path_exists(Path(session.state_dir, "password")):
             raise UserError(
                 f"this host is in a cluster with another password, which is in {SETTINGS}; launch with that"
                 " password, or run `weave reset` first to leave the cluster"
             )
-        del wanted["password"]  # the daemon has it in its password file
     changes = _changes(stored, launched_fields(before), wanted)
     if not is_running:
         changes = {**_first_settings(session, stored), **changes}
