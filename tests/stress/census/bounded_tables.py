@@ -23,6 +23,7 @@ BOUNDED = {
         "records container-record",
     ),
     "8,192 pair counters (host/bpf/pairs.h)": ("map pairs", "host.maps.traffic._Reading.saved"),
+    "4,096 announced addresses (host/bpf/dns_cache.h)": ("map dns_announced",),
     "256 cached flows for each CPU": ("host.maps.traffic._Count", "host.maps.traffic._Reading.cached"),
     "262,144 connections, which expire (host/bpf/connections.h)": ("map tracked",),
     "32,768 flows of containers with allow rules (host/bpf/rules.h)": ("map exchanges",),
