@@ -2,7 +2,6 @@
 
 import io
 import re
-import shutil
 import tarfile
 from collections.abc import Iterable, Mapping
 from os.path import normpath
@@ -53,8 +52,10 @@ def with_libraries(*programs: Path) -> set[Path]:
 
 
 def _archive(target: Path, texts: Mapping[str, str], copied: Iterable[Path] = ()) -> Path:
-    shutil.copy(image_archive(), target)
-    with tarfile.open(target, "a", dereference=True) as archive:
+    with tarfile.open(image_archive()) as base, tarfile.open(target, "w", dereference=True) as archive:
+        for entry in base:
+            if entry.name not in texts:  # Docker refuses a path that occurs twice
+                archive.addfile(entry, base.extractfile(entry) if entry.isfile() else None)
         for path in sorted(set(map(normpath, copied))):
             archive.add(path)
         for name, text in texts.items():
