@@ -32,7 +32,7 @@ from tulle.mesh.links.handshake import (
 from tulle.mesh.links.problems import RENAME, ProblemKind
 from tulle.mesh.links.required_settings import RequiredSetting, as_features, check_settings
 from tulle.mesh.mesh_events import Address, CloseLink, IsClone, LinkId, Log
-from tulle.mesh.moves import Moves
+from tulle.mesh.moves import PROBATION, Moves
 from tulle.mesh.peer_addresses import without_zone
 from tulle.mesh.peername import PeerName, format_name
 from tulle.mesh.views import DialFailure
@@ -107,7 +107,8 @@ class Handshakes:
     def refuse_same_name(self, old: Link, duplicate: Link, now: Instant) -> None:
         """Both processes are alive, so two hosts have the same peer ID.
 
-        The machine with the lower rank is the copy. In a tie, the first machine keeps its link.
+        The machine with the lower rank is the copy. In a tie, the first machine keeps its link. So does a
+        machine that has served for long, because a clone can complete its move in a test network.
         """
         assert duplicate.peer is not None
         assert old.hello is not None
@@ -118,10 +119,12 @@ class Handshakes:
         ):
             self._emit(Log("warning", text))
         # The move that the old link has announced may have been completed since.
-        old_rank = old.hello.moves.after(now.mono - old.up_since, self._moves).rank
-        loser = old if old_rank < duplicate.hello.moves.rank else duplicate
+        served = now.mono - old.up_since
+        moves, new_rank = old.hello.moves.after(served, self._moves), duplicate.hello.moves.rank
+        is_evicted = moves.rank < new_rank and (moves.pending or served < PROBATION)
+        loser = old if is_evicted else duplicate
         dial_target = self._connector.target_of(loser)
-        self.refuse(loser, Unacceptable(text if old_rank == duplicate.hello.moves.rank else CLONE), now)
+        self.refuse(loser, Unacceptable(CLONE if is_evicted or new_rank < moves.rank else text), now)
         if dial_target is not None:
             dial_target.peer = None
 

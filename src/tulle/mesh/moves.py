@@ -24,6 +24,10 @@ class Moves(NamedTuple):
     def rank(self) -> int:
         return self.completed - self.pending
 
+    def overruling(self) -> Moves:
+        """The moves of a loser that a user starts again. They outrank a winner that has completed a move."""
+        return Moves(completed=self.completed + 2)
+
     def after(self, seconds: float, other_end: Moves) -> Moves:
         """The moves once a link has been up for so long. Both of its ends compute the same."""
         if self.pending and seconds >= (UNWITNESSED_PROBATION if other_end.pending else PROBATION):

@@ -46,8 +46,9 @@ class Code(Enum):
     STATE_MOVED = (
         Severity.INFO,
         "The state was written on another machine: it was restored, moved or cloned.",
-        "After a restore or a move, keep the previous machine off for an hour, because this machine stops if"
-        f" both run before then. The note ends at the daemon's next start. On a clone, {REJOIN}.",
+        "After a restore or a move, keep the previous machine off until `tulle logs` says that the move is"
+        " complete, usually after an hour; otherwise this machine stops. The note ends at the daemon's next"
+        f" start. On a clone, {REJOIN}.",
     )
     SERVICE_DISABLED = (
         Severity.INFO,

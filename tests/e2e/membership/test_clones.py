@@ -105,6 +105,13 @@ def test_the_previous_machine_stops_after_a_completed_move(lab: Lab) -> None:
     refusal_of_clone(previous)
     assert_traffic_flows(one, moved)
 
+    moved.stop()  # the user returns to the previous machine
+    (previous.state / CLONE_FILE).unlink()
+    previous.launch(one)
+    lab.wait_connected([one, previous])
+    moved.begin_launch(one)
+    refusal_of_clone(moved)
+
 
 def test_a_clone_that_starts_first_loses_when_its_original_returns(lab: Lab) -> None:
     one, original, clone = cloned(lab)

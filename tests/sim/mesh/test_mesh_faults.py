@@ -246,6 +246,18 @@ def test_a_completed_move_outlasts_a_restart() -> None:
     assert stopped(cluster) == {2}
 
 
+def test_a_clone_that_completed_its_move_elsewhere_evicts_no_running_original() -> None:
+    cluster = Cluster()
+    witness = cluster.start(1)
+    cluster.start(2, 1)
+    cluster.run(PROBATION + 60)
+    cluster.start(3, 1, name=PeerName(2), moves=Moves(completed=1))
+    cluster.run(120)
+    assert not stopped(cluster)
+    linked = [link.remote[0] for link in witness.mesh.links() if link.state is LinkState.ESTABLISHED]
+    assert linked == [ip_of(2)]
+
+
 def test_a_copy_that_runs_alone_never_completes_its_move() -> None:
     cluster = Cluster()
     alone = cluster.start(3, name=PeerName(2), moves=Moves(pending=1))

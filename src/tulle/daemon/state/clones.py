@@ -18,6 +18,7 @@ from tulle.config.options import LaunchOptions
 from tulle.core.node.runner import NodeRunner, now
 from tulle.core.record_kinds import CORE_KINDS
 from tulle.daemon.state.identity import (
+    Identity,
     machine_record,
     made_elsewhere,
     moves_records,
@@ -33,6 +34,7 @@ from tulle.host.state.store import Record, Store
 from tulle.host.vxlan.device import remove_device
 from tulle.host.wireguard.device import remove_wireguard
 from tulle.kubernetes_remedies import RESET_NODE
+from tulle.mesh.moves import Moves
 from tulle.mesh.peername import PeerName, format_name
 
 log = logging.getLogger(__name__)
@@ -47,14 +49,19 @@ async def complete_move(runner: NodeRunner) -> None:
     while (moves := runner.node.mesh.update_moves(now())).pending:  # noqa: ASYNC110
         await asyncio.sleep(MOVE_CHECK_INTERVAL)
     log.info("the move to this machine is complete; the previous machine stops if it runs again")
+    _store_moves(runner, moves)
+
+
+def _store_moves(runner: NodeRunner, moves: Moves) -> None:
     for record in moves_records(moves):
         runner.node.keep(Save(*record))
     runner.pump_soon()
 
 
-def record_clone(options: LaunchOptions, name: PeerName) -> None:
-    """Raises OSError."""
-    safeguards.write(Path(options.state_dir, CLONE_FILE), f"{format_name(name)}\n".encode())
+def record_clone(options: LaunchOptions, identity: Identity, runner: NodeRunner) -> None:
+    """Keep this machine from starting. If a user removes the file, it is the host again. Raises OSError."""
+    safeguards.write(Path(options.state_dir, CLONE_FILE), f"{format_name(identity.name)}\n".encode())
+    _store_moves(runner, identity.moves.overruling())
 
 
 async def refuse_clone(options: LaunchOptions, name: PeerName) -> None:
