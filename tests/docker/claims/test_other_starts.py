@@ -1,7 +1,5 @@
 """Claims also stop Kamal's accessories, ephemeral hosts, and starts that reach a new daemon."""
 
-from concurrent.futures import ThreadPoolExecutor
-
 import pytest
 from released_engines import use_released
 from shop_services import REFUSED, create_network, start_db, try_db, try_service, wait_owners
@@ -43,19 +41,18 @@ def test_a_start_that_reaches_a_new_daemon_is_checked(lab: Lab) -> None:
     start_db(first, "shop")
     wait_owners(both, "shop", first)
 
-    def is_refused_during_restart() -> bool:
-        """A start that is too early fails for another reason, because no daemon is expected yet."""
-        second.docker("rm", "--force", "shop-db-1", check=False)
-        second.host.stop()
-        second.host.relaunch(wait=False)
-        with ThreadPoolExecutor() as thread:
-            started = thread.submit(try_db, second, "shop")
-            second.host.wait_ready()
-        if started.result().returncode == 0:
-            pytest.fail("an empty database has started")
-        return REFUSED in started.result().stderr
+    second.host.stop()
+    second.host.relaunch(wait=False)
 
-    assert any(is_refused_during_restart() for _ in range(6))
+    def is_refused() -> bool:
+        """A start that is too early fails for another reason, because no daemon is expected yet."""
+        started = try_db(second, "shop")
+        if started.returncode == 0:
+            pytest.fail("an empty database has started")
+        return REFUSED in started.stderr
+
+    wait_until(is_refused, 120, what="a start reaches the new daemon")
+    second.host.wait_ready()
 
 
 def test_the_previous_release_and_this_one_observe_each_others_claims(
