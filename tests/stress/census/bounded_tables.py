@@ -22,6 +22,12 @@ BOUNDED = {
         "resources.containers.*",
         "records container-record",
     ),
+    "the claim on a removed project's port, for 10 minutes (resources/containers/port_plan.py)": (
+        "features.claims.ledger.Ledger._owners",
+        "features.claims.own_claims.OwnClaims._deadlines",
+        "features.claims.port_observer.PortObserver._followed",
+        "resources.port_forms.Port",
+    ),
     "8,192 pair counters (host/bpf/pairs.h)": ("map pairs", "host.maps.traffic._Reading.saved"),
     "4,096 announced addresses (host/bpf/dns_cache.h)": ("map dns_announced",),
     "256 cached flows for each CPU": ("host.maps.traffic._Count", "host.maps.traffic._Reading.cached"),
