@@ -179,12 +179,14 @@ class _Planner:
                 return _Decision(
                     hosts, Rule.DATA, "has its data" if owner == service.name else f"with {owner}"
                 )
-        written = [mount for one in group for mount in one.written]
+        written = [mount for member in group for mount in member.written]
         named = self._with_files(mount for mount in written if mount.volume.storage is Storage.NAMED)
-        stored = [mount for one in group for mount in one.written if mount.source in one.store_directories]
+        stored = [
+            mount for member in group for mount in member.written if mount.source in member.store_directories
+        ]
         copies = named | self._with_files(stored) | {self._me for mount in stored if mount.has_files}
         if len(copies) > 1:
-            writer = next(one.name for one in partners if one.written)
+            writer = next(partner.name for partner in partners if partner.written)
             return self._undecided(f"{' and '.join(self._names(copies))} have files in its volumes", writer)
         # Users copy directories to each host, so files in them decide only if this host has none.
         hosts = named or self._with_files(mount for mount in written if not mount.has_files)
