@@ -1,7 +1,7 @@
 """One complete peer as a state machine without I/O. The daemon and the simulator run the same code.
 
-``node.Node`` connects the ``parts`` that ``wiring`` creates, and returns ``node_events``. The other modules
-are:
+Start with ``node.Node``. It connects the components (``parts``) that ``wiring`` creates, and returns the
+events of ``node_events`` to its caller. The other modules are:
 
 - Replicated state: ``shared_state`` (IPAM, DNS names, networks, settings), ``records``.
 - Tunnels: ``datapath``, ``transports``, ``transport_choice``, ``reach``, ``keys``, ``wireguard_keys``.

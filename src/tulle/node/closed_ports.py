@@ -1,7 +1,9 @@
-"""The ports of each host that containers must not reach (mesh, tunnels, API, metrics), shared by gossip.
+"""Gossips the ports of each host that containers must not reach: those of the mesh, the tunnels, the API and
+the metrics.
 
-A host that gives containers access to other networks must enforce this for all hosts, because other hosts
-cannot tell its containers from the host itself.
+A host that forwards containers' packets to the underlay must block the ports of all hosts in its firewall.
+The receiving host cannot block such packets itself, because it cannot tell them from the forwarding host's
+own packets.
 """
 
 import struct
@@ -14,7 +16,7 @@ _PORTS = struct.Struct(">16H")
 
 
 class ClosedPorts(PeerValues):
-    """The channel "tulle-ports": up to 16 port numbers, then zeros."""
+    """The gossip channel "tulle-ports". Each host's value has up to 16 port numbers, padded with zeros."""
 
     name = "tulle-ports"
     what = "ports"

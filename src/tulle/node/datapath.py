@@ -1,11 +1,15 @@
-"""The node's data path: connects the transports and the direct paths with the mesh and the tables.
+"""Decides how container frames reach each peer, by passing events between the mesh, the transports and the
+forwarding tables.
 
-Link events from the mesh start the transports' probes. Their results mark the link as established in the
-mesh, and the forwarding tables as dirty. In an encrypted cluster, kernel tunnels may go only to a member's
-WireGuard address or to a trusted subnet (``_is_allowed``). ``is_inside`` tests for a WireGuard address.
+1. The mesh reports a new link, and the transports begin to probe their paths to that neighbour.
+2. When a transport works, the link is marked as established in the mesh, so that routes may use it.
+3. ``routing.is_dirty`` is set, which makes ``routing`` compute the forwarding tables again.
 
-The parts: ``transports`` chooses a transport for each link, ``direct_paths`` reaches hosts without a link,
-``routing`` computes the tables when it ``is_dirty``, and ``monitoring`` decides which peers to probe.
+``transports`` chooses a transport for each link, ``direct_paths`` reaches hosts without a link, and
+``monitoring`` decides which peers to probe.
+
+In an encrypted cluster, each member has an address *inside* the WireGuard tunnel, which ``is_inside``
+recognizes. Kernel tunnels may then go only to such an address, or to a trusted subnet (``_is_allowed``).
 """
 
 from collections import Counter
@@ -62,8 +66,9 @@ from tulle.node.transports import (
 class NodeDatapath:
     """The part of the node that decides how frames reach each peer.
 
-    It appends its ``events`` to the node's event list. ``adopted``: the tables that an earlier daemon left in
-    the kernel. ``keep_cleartext``: seconds for which their unencrypted tunnels may still be used.
+    ``events`` is the node's event list, to which this class appends. ``adopted``: the tables that an earlier
+    daemon left in the kernel. ``keep_cleartext``: seconds for which their unencrypted tunnels may still be
+    used.
     """
 
     def __init__(
@@ -92,21 +97,23 @@ class NodeDatapath:
         if parts.no_wireguard and WireguardTransport.name in turned_off:
             turned_off[WireguardTransport.name] = parts.no_wireguard
         self.transports = Transports(transports, turned_off)
-        self.transport_changes = Counter(dict.fromkeys(known, 0))
+        self.transport_changes = Counter(dict.fromkeys(known, 0))  # how often links switched to each
         forwarding = Forwarding(now, adopted, self._is_allowed, keep_cleartext)
         self.routing = Routing(parts, forwarding, self.transports, self.direct_paths, names, events)
         self.monitoring = Monitoring(mesh, self.transports, parts.sleeve.schedule)
         self.missed_time = MissedTime(now.mono)  # since when each unreachable peer has missed frames
         self._events = events
         self.frames: list[NodeEvent] = []
-        """Frames to send. They are not among the events, because they must follow the tables."""
+        """Frames to send, such as probes. ``Node.collect`` returns them after all other events, because they
+        may need the new forwarding tables.
+        """
         self._peers_by_short_id: Mapping[ShortId, PeerName] = {}
-        self._short_ids: Mapping[PeerName, ShortId] = {}  # its inverse
+        self._short_ids: Mapping[PeerName, ShortId] = {}  # the inverse of ``_peers_by_short_id``
 
     # -- what the mesh reports -----------------------------------------------------------------------------
 
     def link_up(self, event: LinkUp, now: Instant) -> None:
-        """The transports begin to test the paths to a neighbour."""
+        """A link has opened: let the transports begin to probe the paths to that neighbour."""
         self._update_short_ids()
         self.routing.former_neighbours.drop(event.peer)
         self.transports.link_up(event, self.short_id_of(event.peer), now, self._mesh.load.extra_timeout)
@@ -116,7 +123,7 @@ class NodeDatapath:
         self.routing.is_dirty = True
 
     def link_down(self, event: LinkDown, now: Instant) -> None:
-        """A link has closed. Its kernel tunnel stays for now, because that also works without the daemons."""
+        """A link has closed. Its kernel tunnel stays in use for now, because it works without the daemons."""
         hop = hop_of(self.transports, event.link)
         if hop is not None and hop.transport is TransportKind.VXLAN:
             self.routing.former_neighbours.put(event.peer, hop, now.mono)
@@ -156,7 +163,10 @@ class NodeDatapath:
         return ShortId(summary.short_id) if self._mesh.short_ids.get(summary.short_id) == peer else None
 
     def _update_short_ids(self) -> None:
-        """Tell the sleeve who has which short id. The mesh may have forgotten peers with a direct path."""
+        """Tell the sleeve which peer has which short id.
+
+        This includes peers with a working direct path, which the mesh may have forgotten.
+        """
         owners, former = self.direct_paths.names(), self.routing.watch.former_members
         owners |= {ShortId(short_id): peer for short_id, peer in self._mesh.short_ids.items()}
         named = {short_id: peer for short_id, peer in owners.items() if peer not in former}
@@ -168,7 +178,11 @@ class NodeDatapath:
     # -- what the transports report --------------------------------------------------------------------------
 
     def handle_events(self, now: Instant) -> int:
-        """Handle the transports' events. Returns their number, without the probes that were only sent."""
+        """Handle the transports' events.
+
+        Returns how many of them may concern other parts of the node: all except the requests to send a
+        packet.
+        """
         events = self.transports.collect(now)
         other_events, has_unanswered = len(events), False
         for name, event in events:
@@ -213,12 +227,15 @@ class NodeDatapath:
                     self._endpoint_found(event, now)
                 case _:
                     self._events.append(RunSleeveCommand(event))
-        if has_unanswered:  # once for all of them
+        if has_unanswered:  # the update reads all hosts, so it runs once for all ``Unanswered`` events
             self.routing.watch.update_states()
         return other_events
 
     def traffic_seen(self, report: TrafficReport, now: Instant) -> bool:
-        """Probe the paths that carry this traffic. Returns whether it needs further links or relays."""
+        """Mark the paths that carry this traffic as in use, so that they are probed every second.
+
+        Returns whether the traffic needs further links or kernel relays.
+        """
         addresses = self.routing.next_hop_addresses(report.bulk)  # routes with more than a few small packets
         self._vxlan.used(addresses, now)
         self.wireguard.used(addresses, now)
@@ -257,8 +274,9 @@ class NodeDatapath:
     def _relay_path_changed(self, change: RelayPathChanged, now: Instant) -> None:
         """The sleeve has failed or recovered on a link that uses WireGuard.
 
-        A hung daemon relays nothing, although its kernel replies. So routes must avoid this link, if any
-        host is reached through a relay.
+        A failure may mean that the neighbour's daemon hangs. Its kernel then still replies, but the daemon
+        relays no frames. So if this host reaches any host through a relay, the link is marked as not
+        established, and routes avoid it.
         """
         routes = self._mesh.routes.unicast
         if change.works or any(next_hop != host for host, next_hop in routes.items()):
@@ -266,7 +284,10 @@ class NodeDatapath:
             self.routing.is_dirty |= not change.works
 
     def _let_sleeve_stand_by(self, link: LinkId, transport: str | None, now: Instant) -> None:
-        """Set whether the sleeve is only on standby, because another transport is used or likely to work."""
+        """Put a link's sleeve on standby, with fewer probes, if ``transport`` is another transport.
+
+        ``transport`` is the transport in use, or on a new link the transport that is likely to work.
+        """
         self._sleeve.stand_by(link, transport not in (None, self._sleeve.name), now)
 
     def _endpoint_found(self, order: UsePath, now: Instant) -> None:
@@ -277,7 +298,7 @@ class NodeDatapath:
         self._events.append(RunSleeveCommand(order))
 
     def _may_reconnect(self, address: str) -> bool:
-        """Whether a link may come back to the host at this address, which may be inside WireGuard."""
+        """Whether a link to the host at this address may open again. The address may be inside WireGuard."""
         if not is_inside(address):
             return self._mesh.connector.expects(address)
         underlay_address = self.wireguard.outside(address)
@@ -302,13 +323,15 @@ class NodeDatapath:
                     self._try_announced_addresses(link, now)
 
     def _try_announced_addresses(self, link: LinkId, now: Instant) -> None:
-        """No frames pass on this link: let the sleeve try the peer's other addresses, since UDP may be
-        blocked only on this underlay."""
+        """Let the sleeve try the peer's other addresses, because no frames pass on this link.
+
+        UDP may be blocked only on the underlay that the link uses.
+        """
         choice = self.transports.choices[link]
         neighbour = choice.neighbour
         has_worked = choice.last is not None
         if neighbour.translated and not neighbour.outbound and has_worked:
-            return  # the peer has dialled through NAT, which hides its addresses; it tries ours
+            return  # the peer has dialled us through NAT, which hides its addresses; the peer tries ours
         if self._announced is not None and (announced := self._announced.reachable(neighbour.peer)):
             self._sleeve.add_addresses(link, [UdpAddress(*address) for address in announced], now)
 
@@ -319,7 +342,7 @@ class NodeDatapath:
         self.direct_paths.relayed({peers[dst] for dst in mine if dst in peers}, now)
 
     def update_direct_paths(self, now: Instant) -> bool:
-        """Open and close paths as arranged with the peers. Returns whether there were any."""
+        """Open and close direct paths as arranged with the peers. Returns whether there were any."""
         changed = self.direct_paths.apply_changes(self._short_ids, now)
         self.routing.is_dirty |= changed
         return changed
@@ -344,6 +367,7 @@ class NodeDatapath:
         return None if self._relays is None else self._relays.relay_to(peer)
 
     def failing_kernel_relay(self, peer: PeerName) -> PeerName | None:
+        """The relay that has granted a WireGuard path to this peer, if that path has never worked."""
         return None if self._relays is None else self._relays.failing_relay(peer)
 
     def update_relays(self, now: Instant) -> None:

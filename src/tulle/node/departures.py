@@ -1,7 +1,10 @@
 """Gossips which hosts have left the cluster, so that no peer keeps dialling them.
 
-A host that only stops or fails stays in the address books, and is reported as lost for ``SEARCH`` seconds. A
-departure is remembered just as long. A host has returned if its UID differs from the UID in its departure.
+A host that merely stops or fails is still dialled, and is reported as lost for ``SEARCH`` seconds (an hour).
+A host that leaves for good broadcasts a *departure* first, which the other hosts remember for the same time.
+
+A departure names the UID of the daemon's run. So if the host appears with another UID, it has returned, and
+its departure is dropped.
 """
 
 import math
@@ -22,7 +25,9 @@ _MAX_HOSTS = 4096
 
 
 class _Departure(msgspec.Struct, frozen=True, array_like=True):
-    """``uid``: the UID of the run in which the host left. ``minutes``: the record's remaining lifetime.
+    """The gossiped record of the host with the peer ID ``name``.
+
+    ``uid``: the UID of the run in which the host left. ``minutes``: the record's remaining lifetime.
 
     The minutes are rounded down, so the record expires even if hosts keep sending it to each other.
     """
@@ -41,11 +46,12 @@ class Departures:
         self.outbox: list[Outgoing] = []
         self._left: dict[PeerName, int] = {}
         """The UID of each host that has left."""
-        self._until: dict[PeerName, float] = {}
+        self._until: dict[PeerName, float] = {}  # when each departure expires, by the monotonic clock
         self.changed = False
-        """Whether another host has left; the reader resets it to False."""
+        """Set when a departure is added. The node resets it when it has handled the change."""
 
     def leave(self, me: PeerName, uid: int, now: Instant) -> None:
+        """Broadcast the departure of this host."""
         self._add(me, uid, SEARCH, now)
         self.outbox.append(Broadcast(frozenset((me,))))
 
@@ -55,7 +61,7 @@ class Departures:
         return self._left.keys()
 
     def seen(self, peer: PeerName, uid: int) -> None:
-        """This peer is in the topology with this UID. If it has started again, it is back."""
+        """Note that a peer is in the topology with this UID. A new UID ends the peer's departure."""
         if self._left.get(peer, uid) != uid:
             del self._left[peer], self._until[peer]
 
@@ -103,6 +109,10 @@ class Departures:
         """Ignored: this channel sends nothing to single peers."""
 
     def _add(self, peer: PeerName, uid: int, seconds: float, now: Instant) -> bool:
+        """Store a departure for so many seconds, and return whether it was stored.
+
+        Of two departures of one host, all hosts keep the departure with the greater UID.
+        """
         if self._left.get(peer, 0) >= uid or (peer not in self._left and len(self._left) >= _MAX_HOSTS):
             return False
         self._left[peer], self._until[peer] = uid, now.mono + seconds

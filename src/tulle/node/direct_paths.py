@@ -1,16 +1,19 @@
-"""Direct paths to peers that have no link to this host, usually because both are behind NAT.
+"""Maintains direct paths to peers that have no link to this host, usually because both are behind NAT.
 
-``Rendezvous`` arranges them with the peer, and the sleeve opens and tests them. This module connects the two
-with the mesh. Frames to a peer use its direct path while it works, and are relayed by other hosts otherwise.
-In an encrypted cluster, kernel WireGuard then opens a second path to the same endpoint, which takes
-precedence.
+``Rendezvous`` arranges a path with the peer, and the sleeve opens and probes it. This module connects those
+two with the mesh. Frames to a peer use its direct path while that works, and are relayed by other hosts
+otherwise. In an encrypted cluster, a working sleeve path is followed by a WireGuard path to the same
+endpoint, which takes precedence.
 
-A WireGuard tunnel can also outlast its link, because, unlike relaying by the sleeve, it needs no daemon at
-the other end. Such a tunnel, or one of an earlier daemon (``adopt``), becomes a WireGuard path like this:
+A WireGuard path has a second origin. When a link closes, its WireGuard tunnel is worth keeping, because it
+needs no daemon at the other end, unlike relaying by the sleeve. The tunnel becomes a direct path in three
+steps:
 
 1. ``link_lost`` notes the peer's address inside the tunnel.
 2. The mesh reaches the peer through other hosts, and the peer no longer reports the link.
 3. ``keys_changed`` takes the tunnel over, and from then on it is probed.
+
+The tunnels that an earlier daemon left in the kernel (``adopt``) are taken over in the same way.
 """
 
 from collections.abc import Mapping, Set
@@ -36,20 +39,20 @@ from tulle.node.wireguard_direct_paths import WireguardDirectPaths
 
 
 class _DirectPath(msgspec.Struct):
-    """A path in the sleeve. ``endpoint`` is the peer's; None until the path has worked.
-
-    ``short_id`` is the peer's last short id that the mesh knew.
-    """
+    """A direct path in the sleeve."""
 
     path: PathId
-    short_id: ShortId | None
+    short_id: ShortId | None  # the peer's last short id that the mesh knew
     works: bool = False
-    endpoint: UdpAddress | None = None
+    endpoint: UdpAddress | None = None  # the peer's UDP address; None until the path has worked
 
 
 class DirectPathView(msgspec.Struct, frozen=True):
-    """The status of a peer without a link. ``endpoint`` is set if there is a direct path, and the rest also
-    for a path through a kernel relay."""
+    """How a peer without a link is reached, for ``tulle status``.
+
+    ``endpoint`` is the peer's UDP address, if the sleeve reaches it directly. ``status`` and ``transport``
+    describe the working path, which may also pass through a kernel relay. Without such a path they are empty.
+    """
 
     traversal: TraversalView
     endpoint: UdpAddress | None
@@ -60,8 +63,8 @@ class DirectPathView(msgspec.Struct, frozen=True):
 class DirectPaths:
     """Keeps a sleeve path, and perhaps a WireGuard path, to each peer that ``Rendezvous`` has reached.
 
-    ``overlay`` is the container address range, where no peer can be. ``encrypted`` are the WireGuard paths
-    (``_kernel_paths``); None if the kernel does not support them.
+    ``overlay``: the container address range, whose addresses are never tried as a peer's. ``encrypted``: the
+    WireGuard paths, called ``_kernel_paths`` below; None if this host does not use WireGuard.
     """
 
     def __init__(
@@ -96,7 +99,7 @@ class DirectPaths:
         return cls(mesh, sleeve, None, Random(0), is_on=False)
 
     def adopt(self, tables: Tables) -> None:
-        """Set the tables that an earlier daemon left in the kernel."""
+        """Note the WireGuard tunnels in an earlier daemon's tables, which ``keys_changed`` takes over."""
         if self._kernel_paths is not None:
             addresses = [hop.remote_ip for hop in tables.direct.values()]
             self._kernel_paths.adopt(address for address in addresses if address and is_inside(address))
@@ -133,7 +136,10 @@ class DirectPaths:
         self._update_short_ids(short_ids, now)
 
     def _update_short_ids(self, short_ids: Mapping[PeerName, ShortId], now: Instant) -> None:
-        """A peer that the mesh has forgotten keeps its short id, until another peer has that id."""
+        """Give each direct path the current short id of its peer.
+
+        A peer that the mesh has forgotten keeps its short id, until another peer has that id.
+        """
         given_away = set(short_ids.values())
         for peer, direct_path in self._sleeve_paths.items():
             kept = direct_path.short_id if direct_path.short_id not in given_away else None
@@ -144,8 +150,11 @@ class DirectPaths:
             self._update_kernel_path(peer, now)
 
     def keys_changed(self, short_ids: Mapping[PeerName, ShortId], now: Instant) -> None:
-        """Take over the WireGuard tunnels of closed links and of an earlier daemon. Only a peer's key tells
-        which tunnel is its own, so this runs after changes of the keys and of the topology."""
+        """Take over the WireGuard tunnels of closed links and of an earlier daemon (step 3 above).
+
+        A tunnel's address follows from the peer's WireGuard key, so the tunnel cannot be matched with its
+        peer before that key is known. This runs after each change of the keys or of the topology.
+        """
         if self._kernel_paths is not None:
             for peer in self._reached_by_gossip() & (short_ids.keys() - self._linked):
                 if peer in self._lost_links and not self._announces_link(peer):
@@ -153,7 +162,7 @@ class DirectPaths:
                 self._kernel_paths.take_over(peer, short_ids[peer], now)
 
     def credentials_changed(self, now: Instant) -> None:
-        """The members have changed; see ``Rendezvous``."""
+        """The members have changed: close the paths whose peer's host key is no longer valid."""
         self._rendezvous.credentials_changed(now)
 
     def refuse(self, peers: frozenset[PeerName], now: Instant) -> None:
@@ -177,12 +186,15 @@ class DirectPaths:
         return self._kernel_paths.rejoin(peer, short_id, endpoint, now) if self._kernel_paths else None
 
     def relayed(self, peers: Set[PeerName], now: Instant) -> None:
-        """We send frames to these peers over relays, so they are preferred if direct paths are scarce."""
+        """Note that frames to these peers go over relays.
+
+        If the number of direct paths is at its limit, such peers displace peers whose direct path is idle.
+        """
         direct = {peer: self._sleeve.busy_until(known.path) for peer, known in self._sleeve_paths.items()}
         self._rendezvous.frames_sent(peers, direct, now)
 
     def path_changed(self, event: DirectPathUp | DirectPathDown, now: Instant) -> str | None:
-        """A path works now, or is lost. Returns a log line if it is a direct path."""
+        """A sleeve path works now, or is lost. Returns a log line; None if it is no current direct path."""
         direct_path = self._sleeve_paths.get(event.peer)
         if direct_path is None or direct_path.path != event.path:
             return None
@@ -198,7 +210,10 @@ class DirectPaths:
         return f"the direct path to {who} is lost, frames go over a relay: {event.reason}"
 
     def apply_changes(self, short_ids: Mapping[PeerName, ShortId], now: Instant) -> bool:
-        """Open and close paths as arranged. Returns whether there were any, so ``hops`` may have changed."""
+        """Open, probe and close the paths as ``Rendezvous`` orders.
+
+        Returns whether there was any order, in which case ``hops`` may have changed.
+        """
         events = self._rendezvous.collect()
         for event in events:
             if isinstance(event, CheckDirectPath):
@@ -213,8 +228,11 @@ class DirectPaths:
         return bool(events)
 
     def keep(self, peers: Set[PeerName], now: Instant) -> None:
-        """Set the peers that may still be alive. Drop the lost links to all others, and close the WireGuard
-        paths that have failed or are not needed, unless the sleeve reaches their peer."""
+        """Drop what is no longer needed. ``peers``: the hosts that may still be alive.
+
+        The closed links to all other hosts are forgotten. WireGuard paths that have failed or are not needed
+        are closed, unless the sleeve reaches their peer.
+        """
         self._lost_links = {peer: inside for peer, inside in self._lost_links.items() if peer in peers}
         if self._kernel_paths is not None:
             self._kernel_paths.keep(peers, now, self._unneeded)
@@ -222,7 +240,7 @@ class DirectPaths:
     # -- time ----------------------------------------------------------------------------------------------
 
     def tick(self, now: Instant) -> bool:
-        """Returns whether anything was due, or a NAT has changed our address."""
+        """Do what is due. Returns whether anything was due, or a NAT has changed our public address."""
         if not self._is_on:
             return False
         moved = self._local_addresses.set_seen(self._sleeve.sightings().values())
@@ -271,7 +289,10 @@ class DirectPaths:
         return self._mesh.routes.unicast_all.keys() - self._former_members
 
     def _announces_link(self, peer: PeerName) -> bool:
-        """Whether the peer still reports a link to this host. Meanwhile its hop is kept without probes."""
+        """Whether the peer still reports a working link to this host.
+
+        While it does, the forwarding tables keep the hop of that link without probes.
+        """
         links = self._mesh.peers()[peer].connections
         return any(link.name == self._mesh.self_name and link.established for link in links)
 
@@ -299,7 +320,7 @@ class DirectPaths:
         self._mesh.connector.set_directly_reachable(reached, now)
 
     def _update_kernel_path(self, peer: PeerName, now: Instant) -> None:
-        """Open or update the WireGuard path to a peer that the sleeve reaches."""
+        """Tell the WireGuard paths where the sleeve reaches this peer, or that it no longer does."""
         direct_path = self._sleeve_paths.get(peer)
         if self._kernel_paths is None or peer in self._linked:
             return
@@ -309,6 +330,6 @@ class DirectPaths:
             self._kernel_paths.found(peer, direct_path.short_id, direct_path.endpoint, now)
 
     def _update_discovered_address(self, peer: PeerName, direct_path: _DirectPath, now: Instant) -> None:
-        """If a peer is reached at a local address of its own, let the mesh connect to it there."""
+        """Let the mesh dial a peer at its direct path's endpoint, if that is the peer's own LAN address."""
         is_local = direct_path.works and direct_path.endpoint in self._rendezvous.local_endpoints(peer)
         self._mesh.connector.set_discovered_address(peer, direct_path.endpoint if is_local else None, now)

@@ -1,9 +1,12 @@
 """Cuts off the hosts that are no longer members: their connections, direct paths, tunnels and routes.
 
-A revoked host may be compromised, and can announce any peer ID. So connections and direct paths are judged by
-the key that authenticated them, whenever the members change. The forwarding tables know only peer IDs. They
-leave out the IDs of former members according to the statements, and also the IDs under which these hosts were
-connected.
+A revoked host may be compromised, and can announce any peer ID. So whenever the members change, connections
+and direct paths are judged by the host key that authenticated them, not by the peer ID.
+
+The forwarding tables know only peer IDs. They leave out two kinds:
+
+- The peer IDs that former members have according to the statements.
+- *Aliases*: the peer IDs under which the keys of former members were actually connected.
 """
 
 from collections.abc import Callable
@@ -21,8 +24,8 @@ from tulle.node.node_events import NodeEvent, RefuseSenders
 class Expulsion:
     """The part of the node that disconnects former members.
 
-    Appends to the node's ``events``. It calls ``forget`` for each peer that is cut off, and ``on_change``
-    when routes and direct paths must follow.
+    It appends to the node's ``events``. It calls ``forget`` for each peer that it cuts off, and then
+    ``on_change``, so that the node updates its routes and direct paths.
     """
 
     def __init__(
@@ -37,16 +40,18 @@ class Expulsion:
         self._mesh, self._members, self._events = mesh, members, events
         self._routing, self._direct_paths = datapath.routing, datapath.direct_paths
         self._forget, self._on_change = forget, on_change
-        self._checked_view: View | None = None
+        self._checked_view: View | None = None  # the membership at the last ``update``
         self.former_members: frozenset[PeerName] = frozenset()
         """The peer IDs of former members according to the statements. Call ``update`` after setting them."""
         self._aliases: set[PeerName] = set()
         """The peer IDs under which expelled keys were connected."""
         self._returned: set[PeerName] = set()
-        """The former members' peer IDs that have connected again, as Weave Net does with the password."""
+        """The peer IDs of former members that have passed a handshake since, and so get frames again. A Weave
+        Net peer does that with the password.
+        """
 
     def update(self, now: Instant) -> None:
-        """Close what former members have authenticated, if the members have changed."""
+        """If the members have changed, close the connections and direct paths of former members' keys."""
         view = self._members.view
         if view is self._checked_view:
             return
@@ -77,7 +82,7 @@ class Expulsion:
         return key is not None and not self._members.gatekeeper.may_stay(peer, key)
 
     def _refuse_peer_ids(self, now: Instant) -> None:
-        """Give the forwarding tables the peer IDs to leave out, and cut off those that are new among them."""
+        """Tell the forwarding tables which peer IDs to leave out, and cut off the newly refused peers."""
         former = self.former_members | self._aliases
         self._returned &= former
         refused, before = former - self._returned, self._routing.watch.former_members
@@ -85,10 +90,10 @@ class Expulsion:
             return
         self._routing.watch.former_members, new = refused, refused - before
         self._direct_paths.refuse(refused, now)
-        found = (self._mesh.connector.book.last_links.get(peer) for peer in new)
-        # A new machine may have the address of a removed one by now.
+        last_addresses = (self._mesh.connector.book.last_links.get(peer) for peer in new)
+        # Refuse tunnel packets from their last addresses, unless another host uses such an address by now.
         in_use = {link.remote[0] for link in self._mesh.links() if link.peer and link.peer not in refused}
-        if addresses := frozenset(address[0] for address in found if address is not None) - in_use:
+        if addresses := frozenset(address[0] for address in last_addresses if address is not None) - in_use:
             self._events.append(RefuseSenders(addresses))
         self._mesh.close_refused(lambda peer, _: peer in new, now)
         for peer in new:

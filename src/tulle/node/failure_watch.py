@@ -1,8 +1,12 @@
-"""Collects the evidence for ``host_states``, by which DNS, published ports and egress gateways fail over.
+"""Decides which hosts get echoes, and collects the evidence from which ``host_states`` derives each host's
+state. DNS, published ports and egress gateways fail over by those states.
 
-A host that loses its route may have lost only its daemon. So it stays in the tables as an ``Outage``, and is
-watched with echoes (``Evidence.probed``). It has failed only when it stops replying. A host with a *stale
-route*, which only a hung daemon still reports, is watched too.
+A host to which the mesh has no route may have lost only its daemon, while its kernel still forwards frames.
+So the host stays in the forwarding tables as an ``Outage``, and is watched with echoes. It has failed only
+when it stops replying to them.
+
+A host with a *stale route* is watched too. Such a route exists only because a hung daemon has not reported
+the loss of its links (``stale_routes``).
 """
 
 from tulle.datapath.forwarding import Forwarding
@@ -22,6 +26,11 @@ from tulle.node.transports import Transports
 
 
 class FailureWatch:
+    """``Routing`` calls ``tables_computed`` after each computation of the forwarding tables, which chooses
+    the hosts to watch. The echoes' results arrive through ``answered`` and ``unanswered``. The resulting
+    states are in ``hosts``.
+    """
+
     def __init__(
         self,
         parts: Parts,
@@ -36,18 +45,20 @@ class FailureWatch:
         self._names, self._events = names, events
         self.former_members: frozenset[PeerName] = frozenset()
         """Removed or expelled hosts. They get no frames, even if others still forward them."""
-        self.routed: frozenset[PeerName] = frozenset()  # the hosts with a route at the last computation
+        self.routed: frozenset[PeerName] = (
+            frozenset()
+        )  # the hosts with a route at the last ``tables_computed``
         self.hosts = HostStates(parts.mesh.label, names.directory.failed)
         self._stale_routes = StaleRoutes(parts.mesh, parts.versions)
         self._unanswered: set[ShortId] = set()  # the watched hosts that reply to no echoes
-        self._saved_peers = _by_address(parts)
+        self._saved_peers = _previous_neighbours_by_address(parts)
 
     def allow_for_stall(self, now: Instant) -> None:
         """If this daemon itself was suspended, give the watched hosts more time before they expire."""
         self._forwarding.outages.allow_for_stall(self._unanswered, now.mono)
 
     def tick(self, now: Instant) -> bool:
-        """Returns whether the tables must be computed again."""
+        """Do what is due. Returns whether the forwarding tables must be computed again."""
         has_changed = self._stale_routes.tick(now)
         self._hide_names_of_failed_hosts()
         return has_changed
@@ -60,6 +71,7 @@ class FailureWatch:
         self._unanswered.add(short_id)
 
     def answered(self, short_id: ShortId) -> None:
+        """The kernel of a watched host has replied to an echo."""
         self._unanswered.discard(short_id)
         self.update_states()
 
@@ -68,9 +80,10 @@ class FailureWatch:
         return short_id in self._forwarding.tables.routes and short_id not in self._unanswered
 
     def tables_computed(self, now: Instant) -> None:
-        """Choose the hosts that get echoes, and for each whether over relays."""
+        """Choose the hosts that get echoes, now that there are new forwarding tables."""
         self.routed = frozenset(self._mesh.routes.unicast)
         self._stale_routes.update(now)
+        # The value is True if the echoes must go over relays.
         watched = dict.fromkeys(self._stale_routes.to_probe, True) | self._forwarding.watched()
         has_routes = bool(self.routed or self._direct_paths.hops())
         self._vxlan.watch(watched, now, self._suspects(), has_routes=has_routes)
@@ -78,7 +91,11 @@ class FailureWatch:
         self.update_states()
 
     def _suspects(self) -> set[ShortId]:
-        """The hosts that fail after fewer echoes: gossip reaches them, so missed probes ended their route."""
+        """The watched hosts that are declared failed after fewer echoes than usual.
+
+        Gossip still reaches them, so they have lost their route by missing probes, not by stopping their
+        daemon. Those missed probes already count towards the failure.
+        """
         has_working_link = any(map(self._transports.chosen, self._transports.choices))
         if self._mesh.is_partial and has_working_link and not self.routed:
             # A working link without any route suggests that our own uplink was down, and that the neighbours
@@ -90,8 +107,10 @@ class FailureWatch:
     def update_states(self) -> None:
         """Pass the current ``Evidence`` to ``hosts``. This reads the state of all hosts."""
         mesh, probed = self._mesh, self._watched()
-        routed = self.routed.union(mesh.routes.unicast)  # a lost route counts until the echoes begin
-        described = mesh.peers().keys() - mesh.placeholders  # a placeholder is only mentioned by others
+        # A host that has just lost its route counts as routed until ``tables_computed`` starts its echoes.
+        routed = self.routed.union(mesh.routes.unicast)
+        # A placeholder is a peer that others list as a neighbour, but that has not described itself.
+        described = mesh.peers().keys() - mesh.placeholders
         answered = {host.short_id for host in self._forwarding.without_daemon() if host.answers}
         evidence = Evidence(
             known={*described, *probed, *routed} - {mesh.self_name},
@@ -101,7 +120,7 @@ class FailureWatch:
             probed=set(probed),
             answered={host for host, ids in probed.items() if ids & answered},
             silent={host for host, ids in probed.items() if ids <= self._unanswered}
-            - self._with_path(routed),
+            - self._alive_without_echoes(routed),
             hung=mesh.connector.table.hung_daemons(),
         )
         self._events += self.hosts.update(evidence)
@@ -117,37 +136,46 @@ class FailureWatch:
                 probed.setdefault(name, set()).add(short_id)
         return probed
 
-    def _with_path(self, routed: frozenset[PeerName]) -> frozenset[PeerName]:
-        """The hosts that are alive even without echoes: their route is not stale, or the sleeve reaches them.
+    def _alive_without_echoes(self, routed: frozenset[PeerName]) -> frozenset[PeerName]:
+        """The hosts that have not failed even if they reply to no echoes.
 
-        After an interruption, routes wait for TCP to retransmit the gossip, and echoes over the sleeve need a
-        route.
+        These are the hosts with a route that is not stale, and the neighbours that the sleeve reaches. Such a
+        neighbour may lack a route after an interruption, until TCP has retransmitted the gossip. Echoes over
+        the sleeve cannot reach it without a route.
         """
         choices, kind = self._transports.choices, self._transports.kind
         by_sleeve = {choices[link].neighbour.peer for link in choices if kind(link) is TransportKind.SLEEVE}
         return routed.difference(self._stale_routes.to_probe.values()) | by_sleeve
 
     def _hide_names_of_failed_hosts(self) -> None:
-        """DNS names can outlast evidence about their host. A failed host stays failed until they expire."""
+        """Tell DNS which hosts have failed.
+
+        ``hosts`` can forget a failed host while DNS still has its names. Such a host stays failed until those
+        names expire.
+        """
         forgotten = self._names.directory.failed.difference(self.hosts.states)
         self._names.directory.set_failed(self.hosts.failed.union(filter(self._names.has_names_of, forgotten)))
 
     def restarting(self, now: float) -> frozenset[PeerName]:
-        """Hosts that have no daemon, but whose kernel has replied within ``RESTART`` seconds, the time
-        allowed for a daemon's restart. ``now`` is monotonic."""
+        """The hosts whose daemon may only be restarting: their kernel has replied to an echo in the last
+        ``RESTART`` seconds. ``now`` is monotonic.
+        """
         known = self._forwarding.outages.known.values()
         names = (self.name_of(host) for host in known if host.answers and now < host.heard + RESTART)
         return frozenset(name for name in names if name is not None)
 
     def name_of(self, host: Outage) -> PeerName | None:
-        """The peer ID of a host, even if only an earlier daemon's tables have it."""
+        """The peer ID of a host without a daemon; None if it is unknown.
+
+        An earlier daemon's tables have no peer IDs, so a host from those tables is identified by its address.
+        """
         if host.name is None and host.direct is not None:
             return self._saved_peers.get(host.direct.remote_ip)
         return host.name
 
 
-def _by_address(parts: Parts) -> dict[str, PeerName]:
-    """The neighbours of an earlier daemon, by the addresses that their hops may have."""
+def _previous_neighbours_by_address(parts: Parts) -> dict[str, PeerName]:
+    """The neighbours of an earlier daemon, by their addresses in the underlay and inside WireGuard."""
     by_address = {}
     for name, (ip, _) in parts.mesh.config.known_peers.items():
         by_address[ip] = name

@@ -1,8 +1,9 @@
 """Derives one state for each remote host, such as up, without a daemon, or failed. Failover follows these
 states, and each transition is logged with its reason.
 
-A state follows from the current evidence, so no missed event can leave it wrong. Echoes tell a stopped daemon
-from a failed host. The timing of failover is in ``datapath.watch``, which sends them.
+Each update computes all states from the current ``Evidence``, so a missed event cannot leave a state wrong.
+``HostStates._rules`` defines the states. Echoes distinguish a stopped daemon from a failed host.
+``datapath.watch`` sends the echoes, and so determines how long a failover takes.
 """
 
 from collections.abc import Callable, Set
@@ -31,40 +32,38 @@ class HostState(StrEnum):
 
 
 class Evidence(msgspec.Struct, frozen=True):
-    """What the mesh and the failure detector currently know, as sets of remote hosts.
+    """What the mesh and the failure detector currently know, as sets of remote hosts."""
 
-    ``known``: the hosts whose state is kept. ``removed``: they are no longer members.
-
-    ``connected``: gossip reaches them. ``routed``: the topology has a route for frames. ``probed``: they get
-    echoes, because that route is missing or stale; their kernels have ``answered``, or are ``silent``, or
-    that is not known yet. ``hung``: their daemons accept connections and send nothing.
-    """
-
-    known: Set[PeerName] = frozenset()
-    removed: Set[PeerName] = frozenset()
-    connected: Set[PeerName] = frozenset()
-    routed: Set[PeerName] = frozenset()
-    probed: Set[PeerName] = frozenset()
-    answered: Set[PeerName] = frozenset()
-    silent: Set[PeerName] = frozenset()
-    hung: Set[PeerName] = frozenset()
+    known: Set[PeerName] = frozenset()  # the hosts whose state is kept
+    removed: Set[PeerName] = frozenset()  # they are no longer members
+    connected: Set[PeerName] = frozenset()  # gossip reaches them
+    routed: Set[PeerName] = frozenset()  # the topology has a route for frames to them
+    probed: Set[PeerName] = frozenset()  # they get echoes, because that route is missing or stale
+    # A probed host is in neither of the next two sets while the result of its echoes is not known yet.
+    answered: Set[PeerName] = frozenset()  # their kernels have replied to echoes
+    silent: Set[PeerName] = frozenset()  # their kernels have stopped replying, or never did
+    hung: Set[PeerName] = frozenset()  # their daemons accept connections, but send nothing
 
 
 class HostStates:
-    """``label`` returns a host's name for the log. ``failed``: the hosts that had failed when the previous
+    """Keeps the current state of each remote host in ``states``.
+
+    ``label`` returns a host's name for the log. ``failed``: the hosts that had failed when the previous
     daemon stopped.
     """
 
     def __init__(self, label: Callable[[PeerName], str], failed: Set[PeerName] = frozenset()) -> None:
         self._label = label
         self._labels: dict[PeerName, str] = {}
-        """Kept because the topology forgets the host name of a lost host."""
+        """Each host's name for the log, kept because the topology forgets the names of lost hosts."""
         self._failed_earlier: dict[PeerName, None] = dict.fromkeys(failed)
-        """Hosts that have not returned, oldest first. A long outage outlasts all other evidence."""
+        """The failed hosts that have not returned, as an ordered set, oldest first. After a long outage,
+        nothing else remembers that they have failed.
+        """
         self._evidence = Evidence()
         self.states: dict[PeerName, HostState] = {}
         self.reachable: frozenset[PeerName] = frozenset()
-        self.failed: frozenset[PeerName] = frozenset()
+        self.failed: frozenset[PeerName] = frozenset()  # all hosts in ``states`` that are not ``reachable``
 
     def update(self, evidence: Evidence) -> list[Log]:
         """Compute all states again. Returns a log line for each transition, except for hosts that join."""
@@ -80,15 +79,17 @@ class HostStates:
                     continue
                 if host in evidence.connected or before is None:
                     self._labels[host] = self._label(host)
-                transitions += self._note(host, before, state, reason)
+                transitions += self._record_transition(host, before, state, reason)
         self.states = {host: state for host, state in states.items() if host in evidence.known}
         self._labels = {host: self._labels[host] for host in self.states}
         self.reachable = frozenset(host for host, state in self.states.items() if state.is_reachable)
         self.failed = frozenset(self.states.keys() - self.reachable)
         return transitions
 
-    def _note(self, host: PeerName, before: HostState | None, state: HostState, reason: str) -> list[Log]:
-        """Record a transition in ``_failed_earlier``, and return its log line, unless the host only joins."""
+    def _record_transition(
+        self, host: PeerName, before: HostState | None, state: HostState, reason: str
+    ) -> list[Log]:
+        """Update ``_failed_earlier``, and return the transition's log line. A joining host gets no line."""
         if host in self._failed_earlier:
             before = HostState.FAILED
         if before in (None, HostState.CONNECTING, state) or state is HostState.CONNECTING:
@@ -101,7 +102,7 @@ class HostStates:
         return [Log("info", f"host {self._labels[host]}: {before} -> {state}: {reason}")]
 
     def _rules(self, evidence: Evidence) -> list[tuple[Set[PeerName], HostState, str]]:
-        """The rules as hosts, their state, and the reason for the log. The first rule with a host applies."""
+        """Each rule is (hosts, their state, the reason for the log). A host's first rule applies."""
         once_reached = {host for host, state in self.states.items() if state is not HostState.CONNECTING}
         kernel_only = evidence.answered - evidence.connected
         still_failed = (evidence.probed - evidence.answered - evidence.routed) & self._failed_earlier.keys()

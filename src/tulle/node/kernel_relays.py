@@ -1,13 +1,20 @@
-"""Arranges WireGuard paths through the kernel of a common neighbour, for peers without a direct path.
+"""Arranges kernel relays: WireGuard paths through the kernel of a common neighbour, for two peers that have
+no direct path. Without one, the daemons relay these peers' frames by the sleeve, which is slower.
 
-While two such peers, the *ends*, have traffic, the end with the lower ID sends a *request* to a relay. The
-relay registers both as its *clients*, and sends each a *grant*. Frames then take the path while its probes
-pass. Otherwise the daemons relay them by the sleeve, which is slower. A broken path is repaired by another
-request. A *slot* identifies a client at its relay, and an *alias port* a relayed peer at the other end;
-``datapath.relay_tables`` has the details.
+While containers on two such peers, the *ends*, exchange traffic, a path is set up in three steps:
 
-Nothing is renewed by messages, so a path outlasts all three daemons. The relay's daemon sees no traffic, so
-it sends its clients an *inquiry* each minute. A client without a path through it replies with a *release*.
+1. The end with the lower peer ID sends a *request* to a common neighbour, the relay.
+2. The relay registers both ends as its *clients*, and sends each a *grant*.
+3. Each end opens a WireGuard path through the relay. Frames take that path while its probes pass. If it
+   breaks, another request repairs it.
+
+A *slot* is the number of a client at its relay. An *alias port* is a port at the relay's address that stands
+for one relayed peer, because WireGuard tells peers apart by their endpoints. ``datapath.relay_tables`` has
+the details.
+
+No message is needed to keep a path alive, so it keeps working while all three daemons are down. The relay's
+daemon does not see the traffic, and so cannot tell which clients are idle. It sends each client an *inquiry*
+every minute, and a client that has no path through this relay replies with a *release*.
 """
 
 import math
@@ -31,14 +38,17 @@ from tulle.node.wireguard_direct_paths import WireguardDirectPaths
 REQUEST_INTERVAL = 8.0
 """Seconds that a relay gets before the next is tried. WireGuard repeats a lost handshake after 5 s."""
 _QUICK_REQUESTS, _MAX_DOUBLINGS = 3, 6
-"""Requests back off after ``_QUICK_REQUESTS`` failures: even a grant that does not work adds firewall
-rules, which slow the sleeve down."""
+"""After ``_QUICK_REQUESTS`` failed requests, the interval between requests doubles, up to ``_MAX_DOUBLINGS``
+times. The reason: even a grant that does not work adds firewall rules, which slow the sleeve down.
+"""
 INQUIRY_INTERVAL = 60.0
 IDLE_LIFETIME = 600.0
 """Seconds for which a path outlasts its traffic, as a link of a partial mesh does."""
 _REVIEW_INTERVAL = 10.0
 _RATE_LIMIT = 20, 4.0
-"""Burst, and received messages per second. Each may rewrite the kernel's tables."""
+"""The limit of received messages: the burst, and the rate per second. Each message may rewrite the kernel's
+tables.
+"""
 _FORMAT = 1
 
 _Slot = Annotated[int, msgspec.Meta(ge=SLOTS.start, lt=SLOTS.stop)]
@@ -63,13 +73,13 @@ class _Release(msgspec.Struct, frozen=True, array_like=True, tag=4):
 
 
 class _Demand(msgspec.Struct):
-    """Traffic with a peer that needs a relay. Times are monotonic."""
+    """The state of this end's requests for a relay to one peer. Times are monotonic."""
 
-    used_at: float
+    used_at: float  # when containers last exchanged traffic with the peer
     next_request: float = -math.inf
-    last_relay: PeerName | None = None
+    last_relay: PeerName | None = None  # the neighbour that got the last request
     requests: int = 0
-    """Since the path last worked."""
+    """The number of requests since the path last worked."""
     granted_by: PeerName | None = None
     """The relay whose grant has not led to a working path yet, for ``failing_relay``. Cleared once the path
     works: a later failure may be only a reboot, which another request repairs."""
@@ -82,10 +92,13 @@ class _DeferredGrant(NamedTuple):
 
 
 class KernelRelays(NeighbourUnicasts):
-    """The channel "tulle-relays", for both roles. ``adopted``: what an earlier daemon left in the kernel.
+    """The channel "tulle-relays". Each host can be both an end and a relay.
 
-    ``paths`` probes all WireGuard paths to peers without a link, whether direct or relayed. There, a path
-    ``is_open`` while it is probed, ``works`` while the probes pass, and ``is_useful`` if it works or is new.
+    ``adopted``: the relay tables that an earlier daemon left in the kernel.
+
+    ``paths`` probes all WireGuard paths to peers without a link, whether direct or relayed. Its ``is_open``
+    means that a path is probed, ``works`` that the probes pass, and ``is_useful`` that the path works or is
+    still new.
     """
 
     name = "tulle-relays"
@@ -99,8 +112,9 @@ class KernelRelays(NeighbourUnicasts):
         """As an end: the relay, slots and alias port for each peer."""
         self._demands: dict[PeerName, _Demand] = {}
         self._deferred: dict[PeerName, _DeferredGrant] = {}
-        """Grants that arrived while the path still worked. A former relay may repeat a grant, so it is
-        only used if the path fails before its ``expiry``."""
+        """By peer, a grant that arrived while the path to that peer still worked. Such a grant may be a
+        repetition by a former relay, so it is used only if the path fails before the grant's ``expiry``.
+        """
         self._clients = {client.peer: client for client in sorted(adopted.clients)}
         """As a relay: the slot and endpoint of each peer whose packets this kernel forwards."""
         self._rate_limit = TokenBucket(*_RATE_LIMIT)
@@ -108,6 +122,7 @@ class KernelRelays(NeighbourUnicasts):
         self.tables = adopted  # for the kernel: the paths and clients at the last ``update``
 
     def relay_to(self, peer: PeerName) -> PeerName | None:
+        """The relay of the working path to this peer; None if there is no such path."""
         path = self._relayed_paths.get(peer)
         return path.relay if path is not None and self._wireguard_paths.works(peer) else None
 
@@ -150,7 +165,7 @@ class KernelRelays(NeighbourUnicasts):
         self.review_soon()
 
     def review_soon(self) -> None:
-        """Links, direct paths or keys have changed."""
+        """Links, direct paths or keys have changed: make the next ``update`` check all paths and clients."""
         self._next_review = -math.inf
 
     def next_deadline(self) -> float:
@@ -160,8 +175,8 @@ class KernelRelays(NeighbourUnicasts):
     def update(self, forwarding: Tables, now: Instant) -> bool:
         """Remove what is no longer needed, if that is due. Returns whether ``tables`` has changed.
 
-        The ``forwarding`` tables decide how long a host without a daemon is kept. A revoked host has no
-        address inside WireGuard, and is removed immediately.
+        A host without a daemon is kept as long as the ``forwarding`` tables have a tunnel to it. A revoked
+        host has no address inside WireGuard, and so is removed immediately.
         """
         if now.mono < self.next_deadline():
             return False
@@ -183,7 +198,7 @@ class KernelRelays(NeighbourUnicasts):
     # -- as an end of a path -------------------------------------------------------------------------------
 
     def _request(self, peer: PeerName, demand: _Demand, now: Instant) -> None:
-        """Try the sleeve's relay first, and then all common neighbours in turn."""
+        """Ask the next common neighbour in turn to be the relay, beginning with the sleeve's relay."""
         common = self._common_neighbours(peer) - self._mesh.neighbours_without(self.name)
         next_hop = self._mesh.routes.unicast.get(peer)
         relays = sorted(common, key=lambda relay: (relay != next_hop, relay))
@@ -197,6 +212,7 @@ class KernelRelays(NeighbourUnicasts):
         self.outbox.append(Unicast(demand.last_relay, pack(_FORMAT, _Request(peer))))
 
     def _open(self, relay: PeerName, grant: _Grant, now: Instant) -> None:
+        """Open the path that a relay has granted, unless it is not needed or the current path still works."""
         peer, to_relay = grant.peer, self._transport.underlay_ends().get(relay)
         short_id = next((number for number, owner in self._mesh.short_ids.items() if owner == peer), None)
         needs_no_relay = peer == self._mesh.self_name or self._has_direct_endpoint(peer)
@@ -228,7 +244,7 @@ class KernelRelays(NeighbourUnicasts):
     def _review_paths(self, tunnels: Set[str], now: Instant) -> None:
         for peer, path in list(self._relayed_paths.items()):
             if self._has_direct_endpoint(peer):
-                del self._relayed_paths[peer]  # or WireGuard would roam back with the next relayed packet
+                del self._relayed_paths[peer]  # or a relayed packet would make WireGuard use the relay again
             elif not self._is_needed(path, tunnels, now):
                 del self._relayed_paths[peer]
                 self._wireguard_paths.end(peer, now)
@@ -243,7 +259,11 @@ class KernelRelays(NeighbourUnicasts):
         }
 
     def _is_needed(self, path: RelayedPath, tunnels: Set[str], now: Instant) -> bool:
-        """Whether to keep a path. An idle one stays while the peer has no daemon to set up a new one."""
+        """Whether to keep a path.
+
+        An idle path is kept while the mesh has no route to the peer: without its daemon, the peer could not
+        set up a new path.
+        """
         peer, address = path.peer, self._transport.address_of(path.peer)
         if not address or not self._transport.address_of(path.relay):  # one of them has no valid key
             return False
@@ -264,6 +284,7 @@ class KernelRelays(NeighbourUnicasts):
     # -- as a relay ----------------------------------------------------------------------------------------
 
     def _grant(self, first: PeerName, second: PeerName) -> None:
+        """Register both ends as clients and send each a grant, if this host can relay between them."""
         ends = self._transport.underlay_ends()  # by neighbour: the underlay addresses of its tunnel
         capable = ends.keys() - self._mesh.neighbours_without(self.name)
         if first == second or not {first, second} <= capable:
@@ -280,7 +301,10 @@ class KernelRelays(NeighbourUnicasts):
             self.outbox.append(Unicast(receiver, pack(_FORMAT, grant)))
 
     def _review_clients(self, tunnels: Set[str]) -> None:
-        """Remove the clients that have no tunnel, or have links to all other clients. Update the rest."""
+        """Update the clients' endpoints, and remove the clients that need no relay or cannot use it.
+
+        A client is removed if this host has no tunnel to it, or if it has links to all other clients.
+        """
         ends = self._transport.underlay_ends()
         present = {peer for peer in self._clients if self._transport.address_of(peer) in tunnels}
         for peer, client in list(self._clients.items()):

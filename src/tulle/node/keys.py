@@ -1,16 +1,19 @@
-"""Gossips the public keys of all peers, for end-to-end encryption over relays.
+"""Manages the keys with which the sleeve encrypts relayed frames end to end, so that a relay cannot read
+them.
 
-The sleeve encrypts relayed frames with a secret that it derives from these keys.
+Each daemon has an X25519 key pair. Two hosts derive their shared secret from their key pairs. A host
+publishes its public key in two places:
 
-Each daemon has a key pair (X25519), and publishes the public key with a signature of its host key. So no
-other host can announce a key for it. This channel has the key too, but unsigned: it only shows that the peer
-runs tulle.
+- In its signed membership description. Other hosts use only this copy, so no host can announce a key for
+  another.
+- Unsigned, in the gossip channel of this module. This copy only shows that the peer runs tulle.
 
-The key pair is renewed regularly, and no frame is lost while gossip spreads that: peers know the next public
-key in advance, and this host still decrypts with its previous private key for a while.
+The key pair is renewed regularly, and no frame is lost while gossip spreads the renewal: peers know the next
+public key in advance, and this host still decrypts with its previous private key for a while.
 
-A missing key fails closed: frames are dropped. The exception is a *keyless* peer, such as Weave Net, which is
-no member and has never announced a key.
+If a peer's key is missing, relayed frames to it are dropped. The exception is a *keyless* peer, such as Weave
+Net, which is not a member and has never announced a key. Its frames are relayed without end-to-end
+encryption.
 """
 
 import math
@@ -37,13 +40,15 @@ OVERLAP = 300.0
 """Seconds for which the previous key pair stays valid. No further renewal happens in this time."""
 
 KEY_DELAY = 5.0
-"""Seconds within which the key of a new peer follows its description in the topology."""
+"""Seconds that a new peer in the topology gets to announce a key, before it is taken to be keyless."""
 
 _PURPOSE = b"tulle end to end 2"
 
 
 class PublicKeys(PeerValues):
-    """The gossip channel "tulle-keys"."""
+    """The gossip channel "tulle-keys". It also renews this host's key pair, and ``collect`` returns all keys
+    for the sleeve.
+    """
 
     name = "tulle-keys"
     what = "public keys"
@@ -56,19 +61,22 @@ class PublicKeys(PeerValues):
         self._previous_private = b""  # empty except in the ``OVERLAP`` after a renewal
         self._renewals = 0
         self._step_at = math.inf
-        """When to drop the previous key pair, or else to renew the current one."""
+        """When to drop the previous key pair if there is one, and otherwise when to renew the current pair.
+        """
         super().__init__(me, uid, public_key(self._private))
         self._mtu = mtu
         self._members = members
         self._last_inputs: tuple[int, object, object] = (-1, None, None)
-        """The generation, the members' view, and ``relay_only`` at the last ``collect``."""
-        self._last_command: EncryptEndToEnd | None = None  # which ``collect`` does not repeat
+        """The channel's change counter, the members' view, and ``relay_only`` at the last ``collect``."""
+        self._last_command: EncryptEndToEnd | None = None  # so that ``collect`` returns only changes
 
         # The public keys of the peers
         self._keys: Mapping[PeerName, bytes] = {}  # the current key of each peer
         self._next_keys: Mapping[PeerName, bytes] = {}  # the key of each peer after its next renewal
         self._previous_keys: dict[PeerName, bytes] = {}
-        """The keys of peers before their last renewal, for frames that gossip has overtaken."""
+        """The key of each peer before its last renewal. Frames with that key may arrive after the renewal's
+        gossip.
+        """
 
         # A non-member that has never had a key is *awaited* for ``KEY_DELAY``, and is then keyless.
         self._had_key: set[PeerName] = set()  # the peers with an unsigned key at any time
@@ -108,7 +116,10 @@ class PublicKeys(PeerValues):
         return True
 
     def collect(self, now: Instant, relay_only: frozenset[PeerName] = frozenset()) -> list[EncryptEndToEnd]:
-        """The keys for the sleeve, if they or ``relay_only`` have changed; see ``EncryptEndToEnd``."""
+        """The command that gives the sleeve its keys; an empty list if nothing has changed.
+
+        ``relay_only``: the peers to which no direct path is expected. It is only passed on to the sleeve.
+        """
         view = self._members.view
         generation, last_view, last_relay_only = self._last_inputs
         is_same = generation == self.generation and last_view is view and last_relay_only == relay_only
@@ -152,7 +163,8 @@ class PublicKeys(PeerValues):
         self._next_keys = {peer: key for peer in self._keys if (key := published(peer, NEXT_RELAY_KEY))}
 
     def _find_keyless(self, non_members: set[PeerName], now: float) -> None:
-        if len(self._had_key) > MAX_PEERS:  # ephemeral hosts come and go without end
+        """Update ``_keyless``: the non-members that have announced no key within ``KEY_DELAY``."""
+        if len(self._had_key) > MAX_PEERS:  # limit the set, because ephemeral hosts keep coming and going
             self._had_key &= non_members
         self._had_key |= non_members & self._records.keys()
         candidates = non_members - self._had_key
@@ -162,7 +174,7 @@ class PublicKeys(PeerValues):
         self._keyless = frozenset(candidates - self._awaited_until.keys())
 
     def protects(self, peer: PeerName) -> bool:
-        """Whether relayed frames to this peer are encrypted for it, or else dropped."""
+        """Whether relays can never read frames to this peer: they are encrypted, or dropped without a key."""
         return peer not in self._keyless
 
     def _shared_secret(self, private: bytes, peer: PeerName, key: bytes) -> bytes | None:

@@ -1,11 +1,12 @@
 """Takes a snapshot of the mesh's peers, routes and tunnels, from which the forwarding tables are computed.
 
-The snapshot has three kinds of hops:
+For each neighbour, the snapshot has up to three hops:
 
-- ``hops``: by the transport that works and is in use.
-- ``direct``: by the kernel tunnel that is allowed, whether it works or not, so that it can be probed.
-- ``relays``: by the sleeve, for frames that a WireGuard neighbour must pass on. WireGuard would encrypt them
-  only as far as that neighbour.
+- ``hops`` uses the transport that works and is chosen.
+- ``direct`` uses the kernel tunnel that is allowed for this neighbour. It exists even while that tunnel does
+  not work, because probes need it.
+- ``relays`` uses the sleeve, for frames that a WireGuard neighbour must pass on. The sleeve encrypts them as
+  far as their destination, whereas WireGuard would let the neighbour read them.
 """
 
 from collections.abc import Iterator, Mapping, Set
@@ -36,7 +37,8 @@ def hop_of(transports: Transports, link: LinkId) -> Hop | None:
 class AnnouncedConnections(Mapping[PeerName, frozenset[PeerName]]):
     """The established connections that each peer has announced, computed when needed.
 
-    Objects of the same generation are equal.
+    ``generation`` is the mesh's change counter for these announcements. Two objects are equal if it is the
+    same, so comparing them computes nothing.
     """
 
     def __init__(self, peers: Mapping[PeerName, PeerSummary], generation: int) -> None:
@@ -70,9 +72,11 @@ def view_of(
     direct_paths: Mapping[PeerName, Hop],
     former_members: Set[PeerName] = frozenset(),
 ) -> MeshView:
-    """The current state of the mesh, without ``former_members``, even if others still forward frames.
+    """The snapshot of the mesh. ``former_members`` are left out, even if other hosts still forward their
+    frames.
 
-    ``direct_paths``: the hops that NAT traversal has found. ``recent``: the hops of former neighbours.
+    ``direct_paths``: the hops that NAT traversal has found. ``recent``: the hops of links that have just
+    closed.
     """
     hops = {}
     relays = {}
@@ -89,8 +93,9 @@ def view_of(
             hops[neighbour.peer] = hop
         if choice.chosen == WireguardTransport.name and neighbour.short_id is not None:
             relays[neighbour.peer] = sleeve_hop(neighbour.short_id)
-    # These neighbours count as direct paths: the kernel reaches them, even while routes avoid their link
-    # because their daemon hangs.
+    # If a neighbour's daemon hangs, routes avoid its link, although its kernel tunnel still works. So the
+    # hops to hung neighbours and to WireGuard neighbours are also passed as direct paths, which are used for
+    # frames to that neighbour whatever the route is.
     by_kernel = {peer: hops[peer] for peer in (*relays, *mesh.hung_neighbours()) if peer in hops}
     return MeshView(
         me=mesh.self_name,

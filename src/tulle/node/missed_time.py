@@ -1,5 +1,8 @@
-"""Tracks since when other hosts were unreachable. When they return, the container addresses that have moved
-meanwhile are announced to them again.
+"""Tracks since when each other host has been unreachable.
+
+Such a host misses the announcements of container addresses that move meanwhile. When it returns, the node
+reports that time in the event ``HostsBack``, and the daemon announces the addresses again that have moved
+since.
 """
 
 from collections.abc import Set
@@ -13,22 +16,23 @@ _MAX_PEERS = 4096
 
 
 class MissedTime(msgspec.Struct):
-    """Records the start of each peer's outage, and returns it when the peer is back.
+    """Records when contact with each peer was lost, and returns that time when the peer is back.
 
-    An outage may have begun up to ``SILENCE`` seconds before it was detected, so it is dated back by that
-    much. There are two kinds: a peer is unreachable (``update``), or the tunnel to a neighbour has stopped
-    (``frames_lost``, ``frames_pass``).
+    Contact is lost in two ways: gossip no longer reaches a peer (``update``), or the tunnel to a neighbour
+    stops (``frames_lost``, ``frames_pass``). Either may have begun up to ``SILENCE`` seconds before it was
+    detected, so the time is dated back by that much. Times are monotonic.
     """
 
     started_at: float | None
     """This daemon's start time; None once a peer was reached. The first peer may know this host from an
-    earlier run, so it counts as having been unreachable since then."""
+    earlier run, so that peer counts as unreachable since this time.
+    """
     _reachable: Set[PeerName] = frozenset()
     _unreachable_since: dict[PeerName, float] = msgspec.field(default_factory=dict)
     _without_frames: dict[PeerName, float] = msgspec.field(default_factory=dict)
 
     def frames_pass(self, peer: PeerName) -> float | None:
-        """Frames pass to a neighbour (again). Returns since when it may have missed something, or None."""
+        """Frames pass to a neighbour. Returns since when it may have missed frames, or None."""
         return self._without_frames.pop(peer, None)
 
     def frames_lost(self, peer: PeerName, now: float) -> None:
@@ -46,9 +50,9 @@ class MissedTime(msgspec.Struct):
         return {peer: since + SILENCE for peer, since in self._unreachable_since.items()}
 
     def update(self, reachable: Set[PeerName], now: float) -> float | None:
-        """Set the reachable peers. Returns since when the returning peers may have missed something.
+        """Set the reachable peers.
 
-        None: no peer is back.
+        Returns the earliest time since which a returning peer was unreachable; None if no peer has returned.
         """
         back, gone = reachable - self._reachable, self._reachable - reachable
         self._reachable = reachable

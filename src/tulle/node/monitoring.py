@@ -1,12 +1,18 @@
-"""Decides which paths are probed every second, so that idle cost does not grow with the number of links.
+"""Decides which paths are probed every second, so that the cost of an idle cluster does not grow with the
+number of links.
 
-These are the paths in use, and the paths from each host's monitors: three of its neighbours. All other paths
-are idle. They are probed rarely, but immediately after any sign of a failure: a suspicion, a link that the
-host at their end has lost, or a link that this host has lost. So all links of a failed host leave the
-topology together, and ``routing`` finds that no route to it is left.
+Each host has three *monitors*, neighbours that probe it every second. To choose them, all hosts sort the
+peers on the same ``RINGS`` hash rings, and take a host's successor on each ring. Paths that carry traffic are
+probed every second too.
 
-A *suspicion* is a monitor's message to a host's other neighbours that the host has missed a probe. To choose
-monitors, all hosts sort the peers on the same ``RINGS`` hash rings, and take a host's successor on each.
+All other paths are *idle*, and are probed rarely. But an idle path is probed immediately after any of these
+signs of a failure:
+
+- A *suspicion* arrives: a monitor tells a host's other neighbours that the host has missed a probe.
+- The host at the other end has lost a link.
+- This host has lost a link.
+
+So all links of a failed host leave the topology together, and ``routing`` finds that no route to it is left.
 """
 
 import math
@@ -25,6 +31,8 @@ IN_USE_FOR = 10.0
 
 
 class Monitoring:
+    """Tells the ``transports`` which peers to probe every second, and sends and handles suspicions."""
+
     def __init__(self, mesh: Mesh, transports: Transports, schedule: ProbeSchedule) -> None:
         self._mesh = mesh
         self._transports = transports
@@ -34,9 +42,9 @@ class Monitoring:
         self._neighbours_of: dict[PeerName, set[PeerName]] = {}
         """For each of our neighbours, the hosts to which it has working links."""
         self._monitored: set[PeerName] = set()  # the hosts whose monitor this host is
-        self._missed: set[PeerName] = set()  # have missed a probe since the last ``check_suspects``
+        self._missed: set[PeerName] = set()  # peers that missed a probe since the last ``check_suspects``
         self._in_use_until: dict[PeerName, float] = {}
-        self._next_round = math.inf
+        self._next_round = math.inf  # the time of the next round of probes
 
     def topology_changed(self, now: Instant) -> None:
         """Choose the monitored hosts again, and probe the hosts that may have failed."""
@@ -47,7 +55,7 @@ class Monitoring:
         self._monitored = weave_net | {
             peer for peer in self._neighbours_of if self._is_monitor_of(peer, weave_net)
         }
-        if self._monitors_all:  # includes direct paths, which are not in the topology
+        if self._monitors_all:  # also the peers with only a direct path, which the topology does not show
             self._monitored |= mesh.peers().keys()
         self._apply(now)
         lost_a_link = [peer for peer, links in self._neighbours_of.items() if before.get(peer, links) - links]
@@ -66,11 +74,15 @@ class Monitoring:
         self._missed.add(peer)
 
     def check_all(self, now: Instant) -> None:
-        """Probe the idle paths too."""
+        """Probe all neighbours now, even those with an idle path."""
         self._check(self._neighbours_of, now)
 
     def check_suspects(self, now: Instant) -> int:
-        """Report our suspects, and probe the neighbours that other hosts suspect. Returns their number."""
+        """Send suspicions for the monitored hosts that missed a probe, and probe the hosts that others
+        suspect.
+
+        Returns the number of these hosts.
+        """
         missed, self._missed = self._missed & self._monitored, set()
         if missed:
             self._report(missed, now)
@@ -90,12 +102,17 @@ class Monitoring:
             self._apply(now)
 
     def next_deadline(self) -> float:
-        """The next round of probes, even if all paths are idle: the daemon reports traffic before a tick."""
+        """The time of the next round of probes.
+
+        A tick is needed then even if all paths are idle, because the daemon reports traffic only before a
+        tick.
+        """
         return self._next_round
 
     def _report(self, missed: Set[PeerName], now: Instant) -> None:
         if len(missed) > 1 and missed == self._monitored:
-            # Our own uplink or firewall is the likelier cause, and suspicions would arrive after its repair.
+            # All monitored hosts are silent, so our own uplink or firewall is the likelier cause. Suspicions
+            # would arrive only after its repair.
             self._check(self._neighbours_of, now)
             return
         weave_net = self._mesh.neighbours_without(Suspicions.name)
@@ -107,17 +124,20 @@ class Monitoring:
     def _is_monitor_of(self, peer: PeerName, weave_net: Set[PeerName]) -> bool:
         """Whether this host is one of the peer's successors on the hash rings, among the peer's neighbours.
 
-        Neighbours that may have failed are skipped, because a host may fail together with its monitors. So
-        are those that we reach only through the peer: if it is the only relay between two sites, no suspicion
-        crosses when it fails, so it needs monitors in each.
+        Two kinds of neighbours are skipped:
+
+        - Neighbours that may have failed, because a host may fail together with its monitors.
+        - Neighbours that we reach only through the peer. If the peer is the only relay between two sites, no
+          suspicion can cross between them when it fails. So it needs monitors in each site.
         """
         me, routes = self._mesh.self_name, self._mesh.routes
         neighbours = routes.neighbours_reached_without(peer) - weave_net
         return me in successors(peer, (host for host in neighbours if not routes.may_have_failed(host)))
 
     def _apply(self, now: Instant) -> None:
+        """Tell the transports and the mesh which paths are in use or monitored."""
         in_use = frozenset(self._in_use_until)
-        # No traffic takes a failed link, so its recovery must not wait for traffic.
+        # A failed link is probed as if it were in use: it gets no traffic until a probe shows its recovery.
         failed = {peer for peer, links in self._neighbours_of.items() if self._mesh.self_name not in links}
         self._transports.set_activity(in_use | failed, frozenset(self._monitored), now)
         self._mesh.links_in_use = in_use
@@ -128,5 +148,5 @@ class Monitoring:
 
     @property
     def _monitors_all(self) -> bool:
-        """In so small a cluster, each host monitors all others, so no path is idle."""
+        """Whether the cluster is so small that each host monitors all others, and no path is idle."""
         return len(self._mesh.peers()) <= RINGS + 1

@@ -15,7 +15,9 @@ from tulle.instant import Instant
 from tulle.mesh.mesh import Mesh
 
 MIN_INTERVAL = 0.05
-"""Minimum seconds between computations for changes of other hosts; changes of the trees apply immediately."""
+"""Minimum seconds between two computations after hosts join or leave groups. A change of the broadcast trees
+applies immediately.
+"""
 
 INTERVAL_PER_BRANCH = 50e-6
 """Additional seconds for each branch, to limit the load on a host with hundreds of neighbours."""
@@ -32,14 +34,17 @@ class Multicast:
         self.channel.known_peers(mesh.peers())
         mesh.add_channel(self.channel)
         self._mesh = mesh
+        # The inputs of the last computation: the forwarding tables, and the channel's change counter.
         self._input_tables: Tables | None = None
         self._input_generation = 0
-        self._due = -math.inf
+        self._due = -math.inf  # the earliest time at which changed groups cause the next computation
         self._last_result: GroupTables | None = None
 
     def prune(self, tables: Tables, outages: Sequence[Outage], now: Instant) -> GroupTables | None:
-        """The pruning tables for the trees in the forwarding ``tables``; None without a change, or if it is
-        too early. ``outages``: the hosts whose daemon is down, but whose kernel still forwards.
+        """Compute which branches of the broadcast trees in ``tables`` get each group's frames.
+
+        Returns None if the result is unchanged, or the computation is not due yet. ``outages``: the hosts
+        whose daemon is down, but whose kernel still forwards.
         """
         if tables is self._input_tables and not self._is_due(now):
             return None

@@ -1,4 +1,6 @@
-"""Counts the hosts that were named at launch, which vote in the IPAM bootstrap."""
+"""Counts the hosts that the operator specified as targets at launch. They vote in the IPAM bootstrap, which
+needs their number to compute a majority.
+"""
 
 from collections.abc import Iterable
 
@@ -10,28 +12,21 @@ from tulle.mesh.views import TargetView
 
 
 class NamedHosts(msgspec.Struct, frozen=True):
-    """The hosts behind the addresses and DNS names given at launch.
+    """The hosts behind the addresses and DNS names given at launch."""
 
-    ``count``: how many there are. ``own``: how many of them are this host itself. ``found``: the peers that
-    have responded. ``missing``: how many have not responded yet.
-    """
-
-    count: int
-    own: int
-    found: frozenset[PeerName]
-    missing: int
+    count: int  # how many hosts there are
+    own: int  # how many of them are this host itself
+    found: frozenset[PeerName]  # the peers that have responded
+    missing: int  # how many have not responded yet
 
 
 def named_hosts(views: Iterable[TargetView]) -> NamedHosts:
-    """The hosts behind all configured targets.
-
-    A name can have addresses of many hosts, but an IPv4 and an IPv6 address usually belong to the same host.
-    """
+    """Count the hosts behind all configured targets. ``views`` has one entry for each address of a target."""
     by_name: dict[str, list[TargetView]] = {}
     for view in views:
         if view.configured:
             by_name.setdefault(view.target, []).append(view)
-    counted = [_count(addresses) for addresses in by_name.values()]
+    counted = [_hosts_of_target(addresses) for addresses in by_name.values()]
     return NamedHosts(
         count=sum(hosts.count for hosts in counted),
         own=sum(hosts.own for hosts in counted),
@@ -40,7 +35,12 @@ def named_hosts(views: Iterable[TargetView]) -> NamedHosts:
     )
 
 
-def _count(addresses: list[TargetView]) -> NamedHosts:
+def _hosts_of_target(addresses: list[TargetView]) -> NamedHosts:
+    """Count the hosts behind one target, which may be a DNS name with many addresses.
+
+    An IPv4 and an IPv6 address usually belong to the same host, so only the IP version with more addresses is
+    counted.
+    """
     over_ipv6 = sum(view.address is not None and is_ipv6(view.address[0]) for view in addresses)
     count = max(over_ipv6, len(addresses) - over_ipv6)
     # ``never``: the address is not dialled again, which is taken to mean that it is our own.
@@ -48,4 +48,6 @@ def _count(addresses: list[TargetView]) -> NamedHosts:
     others = {view.peer for view in addresses if view.peer is not None and not view.never}
     unanswered = sum(view.peer is None and not view.never for view in addresses)
     peers = frozenset(view.peer for view in addresses if view.peer is not None)
-    return NamedHosts(count, own, peers, min(unanswered, max(0, count - own - len(others))))
+    # A host that has responded at one of its two addresses is not missing.
+    missing = min(unanswered, max(0, count - own - len(others)))
+    return NamedHosts(count, own, peers, missing)

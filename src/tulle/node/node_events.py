@@ -32,7 +32,8 @@ class RunSleeveCommand(msgspec.Struct, frozen=True):
 class UseTables(msgspec.Struct, frozen=True):
     """Forward frames by these tables, and accept tunnelled frames only from the addresses in them.
 
-    ``moved``: the new short id for the MAC addresses of each old one (``short_id_moves``).
+    ``moved`` maps the old to the new short id of each peer whose id has changed. The MAC addresses that were
+    learned for the old id must be moved to the new id (``short_id_moves``).
     """
 
     tables: Tables
@@ -52,25 +53,32 @@ class UseGroups(msgspec.Struct, frozen=True):
 
 
 class UseWireguard(msgspec.Struct, frozen=True):
-    """Configure these WireGuard peers. ``members``: the only addresses that WireGuard may have."""
+    """Configure these WireGuard peers. ``members``: the members' addresses inside the tunnel, which are the
+    only addresses that WireGuard's peers may have.
+    """
 
     peers: frozenset[WireguardPeer]
     members: frozenset[str]
 
 
 class UseRelays(msgspec.Struct, frozen=True):
-    """Send and forward WireGuard's messages by these tables."""
+    """Configure the kernel relays: the paths that this host uses through them, and those that it relays."""
 
     tables: RelayTables
 
 
 class ForgetPathMtus(msgspec.Struct, frozen=True):
-    """Delete the path MTUs that the kernel has learned; it would use them for ten minutes
-    (``DEFAULT_MTU_EXPIRES`` in Linux 6.12's net/ipv4/route.c)."""
+    """Delete the path MTUs that the kernel has learned, because a path MTU has increased.
+
+    The kernel would otherwise keep the old value for ten minutes (``DEFAULT_MTU_EXPIRES`` in Linux 6.12's
+    net/ipv4/route.c).
+    """
 
 
 class HostsBack(msgspec.Struct, frozen=True):
-    """Hosts are reachable again. They may have missed address moves after ``since``, a monotonic time."""
+    """Hosts are reachable again. Announce the container addresses again that have moved after ``since``, a
+    monotonic time, because these hosts may have missed that.
+    """
 
     since: float
 
@@ -84,7 +92,7 @@ class NetworksChanged(msgspec.Struct, frozen=True):
 
 
 class ContainersChanged(msgspec.Struct, frozen=True):
-    """The records of containers or the claims have changed, on any host."""
+    """The records of containers, or their claims on data and ports, have changed on any host."""
 
     claims: bool
     """Whether claims have changed."""
@@ -93,7 +101,7 @@ class ContainersChanged(msgspec.Struct, frozen=True):
 
 
 class ServicesChanged(msgspec.Struct, frozen=True):
-    """Containers with names, or the settings of all hosts, may have changed."""
+    """The containers that have DNS names, or the cluster-wide settings, may have changed."""
 
 
 class NewPassword(msgspec.Struct, frozen=True):
@@ -101,7 +109,7 @@ class NewPassword(msgspec.Struct, frozen=True):
 
 
 class AddressesGiven(msgspec.Struct, frozen=True):
-    """The set of container addresses in these blocks of the shared network has changed."""
+    """The container addresses in use have changed in these blocks of the shared network."""
 
     blocks: Mapping[int, AddressBlock]
 

@@ -1,11 +1,17 @@
-"""Tells hosts that have just started which others have no daemon, and how their kernels are reached.
+"""Gossips which hosts currently have no daemon, so that a host that has just started can still reach their
+containers.
 
-During such an outage the containers keep working, but the topology no longer lists their host. So a report
-has what the forwarding tables need, such as the host's short id.
+During such an outage, the kernel keeps forwarding the containers' frames, but the topology no longer lists
+the host. So a report has what the forwarding tables need, such as the host's short id.
 
-A host is only reported while its kernel replies to echoes. So hosts that are off are forgotten, although
-every peer repeats what others report. Hosts that connect are told immediately. When a kernel replies for the
-first time, the others are told too, because some may have connected since its daemon exited.
+Reports are sent at two times:
+
+- A host that connects gets all reports immediately.
+- When a kernel first replies to an echo, its report is gossiped, because hosts may have connected since its
+  daemon exited.
+
+A host is reported only while its kernel replies to echoes. So a machine that is turned off is forgotten,
+although every peer repeats the reports of others.
 """
 
 from collections.abc import Callable, Iterable
@@ -26,15 +32,13 @@ _FORMAT = 1
 
 
 class _Report(msgspec.Struct, frozen=True, array_like=True):
-    """A host without a daemon, the peers that were connected to it, and its address if the sender knows it.
+    """A host without a daemon."""
 
-    The receiver may lack the address: if it restarted soon after meeting that host, it has not saved it.
-    """
-
-    name: int
+    name: int  # its peer ID
     short_id: int
-    neighbours: tuple[int, ...]
+    neighbours: tuple[int, ...]  # the peer IDs of the hosts that had a link to it
     address: str = ""
+    """Its underlay address, if the sender knows it. The receiver may have restarted before saving it."""
 
     @property
     def is_possible(self) -> bool:
@@ -74,7 +78,8 @@ class OutageChannel:
     def encode_all(self, dialect: str, now: Instant) -> list[bytes]:
         """One message with the hosts whose kernel has replied in the last ``RESTART`` seconds.
 
-        It is sent even without hosts, so that its digest shows others that we know of none.
+        The message exists even if it lists no host, so that its digest shows others that we know of no
+        outage.
         """
         known = self._outages.known.values()
         return [self._encode(host for host in known if host.answers and now.mono < host.heard + RESTART)]
@@ -90,7 +95,8 @@ class OutageChannel:
         for report in reports:
             neighbours = frozenset(map(PeerName, report.neighbours))
             host = Outage(ShortId(report.short_id), PeerName(report.name), now.mono, neighbours)
-            # The report of a host that is back would be dropped and learned again, and so circulate.
+            # Ignore a host that is back in the mesh. Otherwise each peer would drop its report, learn it
+            # again as new, and forward it without end.
             if not self._is_in_mesh(PeerName(report.name)) and self._outages.is_new(host):
                 host.address = parse_host_address(report.address)
                 self._reported[PeerName(report.name)] = host
@@ -101,7 +107,7 @@ class OutageChannel:
         """Ignored: this channel sends nothing to single peers."""
 
     def _encode(self, hosts: Iterable[Outage]) -> bytes:
-        """Hosts without a peer ID are only known from an earlier daemon's tables."""
+        """Encode the reports. Hosts from an earlier daemon's tables are left out, as they have no peer ID."""
         named = {host.name: host for host in hosts if host.name is not None}
         return pack(_FORMAT, [self._report(name, named[name]) for name in sorted(named)])
 

@@ -1,4 +1,10 @@
-"""Decides which hosts without a daemon (``Outage``) stay in the forwarding tables, and in DNS."""
+"""Decides which hosts without a daemon stay in the forwarding tables and in DNS.
+
+The containers of such a host keep working, because its kernel still forwards their frames.
+``datapath.outages`` keeps an ``Outage`` for it, which expires unless it is renewed. This module renews it
+when the kernel replies to an echo, adds the outages that other hosts report (``outage_channel``), and drops
+the outages of removed hosts.
+"""
 
 from collections.abc import Callable
 
@@ -16,7 +22,7 @@ from tulle.node.parts import Parts
 
 
 class OutageTracker:
-    """Calls ``changed`` when the tables must be computed again."""
+    """Updates the outages in ``forwarding``, and calls ``changed`` when the tables must be computed again."""
 
     def __init__(
         self,
@@ -33,8 +39,11 @@ class OutageTracker:
         self.channel = OutageChannel(forwarding.outages, parts.mesh.address_of, self._is_in_mesh)
 
     def forget_keyless(self) -> bool:
-        """After a revocation, keep no tunnel to a host that has neither a daemon nor a key: it could be the
-        revoked host with another peer ID. Returns whether there was one."""
+        """If any host was revoked, drop the outages of all hosts without a host key.
+
+        Such a host could be the revoked host with another peer ID, so its tunnel must not outlast its daemon.
+        Returns whether an outage was dropped.
+        """
         if self._members is None or not self._members.view.sets.revoked:
             return False
         has_forgotten = False
@@ -48,9 +57,10 @@ class OutageTracker:
         return peer == self._mesh.self_name or peer in self._mesh.routes.unicast_all
 
     def answered(self, short_id: ShortId, expects: Callable[[str], bool], now: Instant) -> None:
-        """The kernel of a host without a link still transports frames, so its names are still resolved.
+        """A watched host's kernel has replied to an echo: renew its outage, and keep resolving its DNS names.
 
-        ``expects``: whether a link with the host at an address may come back.
+        ``expects`` tells whether a link to the host at an address may open again. If not, the outage ends
+        soon despite the replies.
         """
         host = self._forwarding.outages.answered(short_id, now.mono, expects)
         self._watch.answered(short_id)
@@ -61,12 +71,12 @@ class OutageTracker:
             self._names.host_alive(name, now)
 
     def renew_direct_paths(self, now: Instant) -> None:
-        """A host with a working direct path is alive, whatever the mesh knows."""
+        """Renew the outages of hosts with a working direct path: they are alive, whatever the mesh knows."""
         for short_id in self._direct_paths.working():
             self._forwarding.outages.answered(short_id, now.mono)
 
     def learn(self, now: Instant) -> int:
-        """Take what others report of hosts without a daemon, which we may not know after a restart.
+        """Add the outages that other hosts have reported, which this host may have lost in a restart.
 
         Returns the number of reports.
         """
@@ -88,7 +98,11 @@ class OutageTracker:
             self._changed()
 
     def _former_hop(self, host: Outage, peer: PeerName, now: Instant) -> Hop | None:
-        """The hop to a neighbour of an earlier run, whose kernel expects our frames from this host."""
+        """The direct hop to a host that was our neighbour before this daemon started; None if there is none.
+
+        That host's kernel still has its old tables, and so expects our frames to come directly from this
+        host.
+        """
         config, address = self._mesh.config, self._mesh.address_of(peer) or host.address
         if address is None or "%" in address[0] or self._vxlan.name not in config.transports:
             return None  # "%": a link-local IPv6 address with its interface

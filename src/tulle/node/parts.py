@@ -27,10 +27,11 @@ from tulle.resources.containers.channel import ContainersChannel
 class Parts(msgspec.Struct, frozen=True):
     """The components that ``wiring`` creates and ``Node`` connects. Parts that are None are turned off.
 
-    Without ``ipam`` or ``names``, the mesh still forwards their channels. Without ``direct_paths``, peers
-    without a link are only reached over relays. Without ``keys``, relays can read the frames that they
-    forward. Without ``networks``, this host has only the shared network. ``members``, ``wireguard`` and its
-    keys are None if there is no password.
+    - Without ``ipam`` or ``names``, the mesh still forwards the gossip of those channels for other hosts.
+    - Without ``direct_paths``, peers without a link are only reached over relays.
+    - Without ``keys``, relays can read the frames that they forward.
+    - Without ``networks``, this host has only the shared network.
+    - ``members``, ``wireguard`` and ``wireguard_keys`` are None in an unauthenticated cluster.
     """
 
     mesh: Mesh

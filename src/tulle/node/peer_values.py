@@ -1,7 +1,9 @@
-"""A gossip channel for a value of 32 bytes from each peer.
+"""The base class of the gossip channels in which each peer publishes one value of 32 bytes, such as its
+version of tulle.
 
-The record also has the peer's UID in the topology, which changes with each start: values from an earlier run
-are ignored. Peers without this channel (Weave Net) have no value.
+A peer's record also has its UID, which changes with each start of its daemon. A value is ignored unless that
+UID matches the peer's UID in the topology, so values from an earlier run have no effect. Peers without the
+channel (Weave Net) have no value.
 
 A message is a byte for its format, then for each peer: peer ID (6 bytes), version (8), UID (8), and value
 (32).
@@ -20,7 +22,7 @@ _RECORD = struct.Struct(">6sQQ32s")
 
 
 class PeerValue(NamedTuple):
-    version: int
+    version: int  # of this record; it increases with each change
     uid: int
     value: bytes
 
@@ -35,14 +37,14 @@ class PeerValues(PeerRecords[PeerValue]):
 
     name: str
     what: str
-    """What the values are, for messages."""
+    """What the values are, such as "versions", for error messages."""
 
     def __init__(self, me: PeerName, uid: int, value: bytes) -> None:
         super().__init__(me)
         self._own = self._records[me] = PeerValue(1, uid, value)
 
     def topology_changed(self) -> None:
-        """Some peers may have restarted."""
+        """Count this as a change of the values: a peer may have restarted, which voids its old value."""
         self.generation += 1
 
     def value_of(self, peer: PeerName) -> bytes | None:

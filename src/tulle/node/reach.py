@@ -1,10 +1,11 @@
 """Classifies this host's interfaces by what can be reached through them.
 
-Hosts look for paths to each other at all their addresses. Two kinds of interfaces are little use for that: a
-bridge for containers or virtual machines, which hardly ever has another host behind it, and a tunnel (VPN). A
-tunnel may itself go through the container network, for example if a VPN has found out that two hosts reach
-each other there. Then tulle would send its packets through itself. What a VPN does with a packet cannot be
-seen, so tulle uses tunnels only if a user specifies an address there.
+Hosts look for paths to each other at all their addresses. Two kinds of interfaces are unsuitable for that:
+
+- A bridge for containers or virtual machines hardly ever has another host behind it.
+- A tunnel, such as a VPN, may itself run over the container network, for example if the VPN has found that
+  two hosts reach each other there. tulle would then send its packets through itself. tulle cannot see where a
+  VPN sends its packets, so it uses a tunnel only if a user specifies an address there.
 """
 
 from collections.abc import Iterable

@@ -1,6 +1,7 @@
-"""Encodes and restores what a node saves to rejoin the mesh after a restart.
+"""Encodes and restores what a node saves to rejoin the mesh after a restart: its short id, the neighbours to
+dial again, and its address book, which has the known addresses of all hosts.
 
-That is its short id, the neighbours to dial again, and its address book.
+A stored record is (kind, key, value), and the event ``Save`` writes one.
 """
 
 from collections.abc import Iterable, Iterator, Mapping
@@ -16,7 +17,9 @@ from tulle.mesh.peername import PeerName, format_name, parse_name
 _KIND, _SHORT_ID_KEY, _PEERS_KEY = "node", "short-id", "peers"
 ADDRESS_BOOK = "address-book"
 BookRow = tuple[str, list[str], str, list[str], list[str]]
-"""A peer ID and the fields of ``HostAddresses``."""
+"""A stored entry of the address book: the peer ID, then ``announced``, ``subnet``, ``dialled`` and
+``guessed`` of ``HostAddresses``.
+"""
 _SHORT_ID_DIGITS = 4
 
 

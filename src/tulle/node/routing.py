@@ -1,13 +1,15 @@
 """Maintains the forwarding tables: the next hop to each host, even if the host has no daemon.
 
-``datapath.forwarding`` computes them. This module decides when.
+``datapath.forwarding`` computes the tables, and this module decides when. The tables follow the mesh's
+routes: ``routes.unicast`` has the hosts that frames reach, and ``routes.unicast_all`` has the hosts that
+gossip reaches.
 
-The tables follow the mesh's routes: ``routes.unicast`` has the hosts that frames reach, and
-``routes.unicast_all`` those that gossip reaches.
+A computation (``_compute``) is scheduled in two ways:
 
-A computation (``_compute``) is scheduled in two ways. A change on this host sets ``is_dirty``, and takes
-effect soon. A change elsewhere (``topology_changed``) waits longer. After each computation,
-``failure_watch`` chooses the hosts that get echoes.
+- A change on this host sets ``is_dirty``, and takes effect soon.
+- A change elsewhere in the mesh calls ``topology_changed``, and waits longer.
+
+After each computation, ``failure_watch`` chooses the hosts that get echoes.
 """
 
 import math
@@ -38,12 +40,14 @@ for each peer, and the maximum. They limit the load in meshes with hundreds of h
 
 PEERS_WITHOUT_DELAY = 32
 OWN_INTERVAL_PER_PEER = 2e-3
-"""Changes of our own links take effect immediately in meshes of up to this many peers. In larger meshes,
-where many links change together, there is a minimum interval: this many seconds for each further peer."""
+"""In a mesh of up to ``PEERS_WITHOUT_DELAY`` peers, changes of our own links take effect immediately. In a
+larger mesh, many links change together, so computations are ``OWN_INTERVAL_PER_PEER`` seconds apart for each
+further peer.
+"""
 
 
 class Routing:
-    """Appends the new tables to the node's ``events``."""
+    """Schedules the computations, and appends each new result to the node's ``events``."""
 
     def __init__(
         self,
@@ -62,8 +66,9 @@ class Routing:
         self._moves = ShortIdMoves()
         self.multicast = Multicast(parts.mesh)
         self.former_neighbours = Kept[Hop](NOTICE)
-        """The hops of links that have just closed, perhaps only because a daemon has exited. They are kept
-        for ``NOTICE`` seconds, in which the other neighbours notice the outage too."""
+        """The hops of links that have just closed, perhaps only because the neighbour's daemon has exited.
+        They stay in use for ``NOTICE`` seconds, in which that host's other neighbours notice the outage too.
+        """
         self.watch = FailureWatch(parts, forwarding, transports, direct_paths, names, events)
         self.outages = OutageTracker(parts, forwarding, direct_paths, names, self.watch, self._mark_dirty)
         # The last computation of the tables, and the next:
@@ -73,8 +78,10 @@ class Routing:
         direct_paths.adopt(forwarding.tables)
 
     def topology_changed(self, now: Instant) -> None:
-        """Something has changed elsewhere in the mesh. Failover waits for the tables, so the loss of a host
-        is as urgent as a change of our own links."""
+        """Schedule a computation after a change elsewhere in the mesh.
+
+        Failover waits for the tables, so a lost route to a host is as urgent as a change of our own links.
+        """
         peers = len(self._mesh.peers())
         has_lost_route = not self.watch.routed <= self._mesh.routes.unicast.keys()
         self.is_dirty |= has_lost_route
@@ -115,9 +122,11 @@ class Routing:
 
     @property
     def _compute_at(self) -> float:
-        """When to compute the tables. An overloaded daemon in a large mesh waits longer after changes
-        elsewhere: one failure arrives as many reports, and computing after the first would take the CPU from
-        the rest."""
+        """When to compute the tables.
+
+        An overloaded daemon in a large mesh waits longer after changes elsewhere. One failure arrives as many
+        reports, and a computation after the first report would take CPU time from handling the rest.
+        """
         if self.is_dirty or len(self._mesh.peers()) <= PEERS_WITHOUT_DELAY:
             return self._due
         return self._due + min(self._mesh.load.extra_probe_timeout, MAX_TABLES_INTERVAL)
@@ -132,7 +141,7 @@ class Routing:
         return hop is not None and hop.transport is TransportKind.SLEEVE
 
     def next_hop_addresses(self, hosts: Iterable[ShortId]) -> set[str]:
-        """The addresses at which the routes to these hosts begin, if they use a kernel transport."""
+        """The addresses of the next hops to these hosts. Hops over the sleeve are left out."""
         hops = map(self._forwarding.tables.routes.get, hosts)
         return {hop.remote_ip for hop in hops if hop is not None and hop.transport is TransportKind.VXLAN}
 

@@ -1,7 +1,9 @@
 """Finds the peers that have returned with another short id, as a Weave Net router does after each restart.
 
-The data path stores a short id for each MAC address. Frames to such a peer's containers would be dropped
-until each container sends a frame. Forgetting the addresses instead would flood these frames to all hosts.
+For each container's MAC address, the data path has learned the short id of its host. The daemon uses the
+result of this module to rewrite those entries. With the old id, frames to the peer's containers would be
+dropped until each container sends a frame. Deleting the entries instead would flood those frames to all
+hosts.
 """
 
 from collections.abc import Mapping
@@ -13,10 +15,14 @@ from tulle.mesh.peername import PeerName
 class ShortIdMoves:
     def __init__(self) -> None:
         self._owners: dict[ShortId, PeerName] = {}
-        """The last peer that each short id has had a route to; at most ``SHORT_IDS`` entries."""
+        """The peer that each short id belonged to when it last had a route; at most ``SHORT_IDS`` entries."""
 
     def update(self, short_ids: Mapping[PeerName, ShortId], tables: Tables) -> dict[ShortId, ShortId]:
-        """The new short id for each old one that has lost its route. Each move is returned once."""
+        """Map each short id that has lost its route to the new short id of the same peer, if that has a
+        route.
+
+        Each move is returned only once.
+        """
         routed = {name: short_id for name, short_id in short_ids.items() if short_id in tables.routes}
         self._owners.update(zip(routed.values(), routed, strict=True))
         unrouted = self._owners.keys() - tables.routes.keys()

@@ -1,11 +1,13 @@
-"""Notices routes that exist only because a daemon hangs, and so reports no changes of its links.
+"""Notices *stale routes*: routes that exist only because a hung daemon no longer reports the loss of its
+links.
 
-Normally both ends report the loss of a link, and all neighbours report the loss of a host. If these reports
-disagree for ``DELAY``, the daemons involved must send a heartbeat, or their connections are closed. A host is
-*contradicted* if it still reports a working link that the other end has reported as lost.
+Normally both ends report the loss of a link. A host is *contradicted* if it still reports a working link that
+the other end has reported as lost. If that lasts for ``DELAY``, two things happen:
 
-Failover cannot wait for the heartbeat's timeout. So a contradicted host that has lost half of its links also
-gets echoes over its route.
+- The contradicted host and its neighbours are asked for a heartbeat. This host closes its link to any of them
+  that sends none.
+- If the contradicted host has lost half of its links, it also gets echoes over its route, because failover
+  cannot wait for the heartbeat's timeout.
 """
 
 import math
@@ -21,7 +23,9 @@ DELAY = 1.5
 
 
 class StaleRoutes:
-    """``to_probe`` are the hosts for the failure detector. Only its echoes can fail them over."""
+    """Tracks the contradicted hosts. It declares no host failed: only the failure detector does, if the hosts
+    in ``to_probe`` reply to no echoes.
+    """
 
     def __init__(self, mesh: Mesh, versions: PeerVersions) -> None:
         self._mesh, self._versions = mesh, versions
@@ -29,16 +33,18 @@ class StaleRoutes:
         """For each contradicted host: when to request heartbeats."""
         self._overdue: set[PeerName] = set()
         """The hosts that were still contradicted at their deadline."""
-        self.to_probe: dict[ShortId, PeerName] = {}
+        self.to_probe: dict[ShortId, PeerName] = {}  # the overdue hosts that must get echoes
 
     def update(self, now: Instant) -> None:
+        """Find the contradicted hosts in the current topology, and choose which of them get echoes."""
         routes, deadline = self._mesh.routes, now.mono + DELAY + self._mesh.load.extra_timeout
         contradicted = routes.unicast.keys() & routes.contradicted()
         self._overdue &= contradicted
         self._deadlines = {host: self._deadlines.get(host, deadline) for host in contradicted - self._overdue}
         suspects = set(filter(self._needs_probes, self._overdue))
         if suspects and not self._all_handle_echoes():
-            # Probes that have begun continue: a daemon that restarts lacks a version for a moment.
+            # Begin no new echoes, but continue the current ones. A host's version, which shows whether it
+            # handles echoes, is unknown for a moment whenever its daemon restarts.
             suspects.intersection_update(self.to_probe.values())
         owners = self._mesh.short_ids.items() if suspects else ()
         self.to_probe = {ShortId(short_id): host for short_id, host in owners if host in suspects}

@@ -1,6 +1,7 @@
 """The addresses of Kubernetes pods that kubelet has not reported yet, shared by gossip.
 
-kubelet reports an address only after the pod's postStart hooks, which may need a pod on another node
+kubelet reports a pod's address to the API server only after the pod's postStart hooks have finished. But a
+hook may need to reach a pod on another node, so other nodes must know the address earlier
 (https://github.com/kubernetes/kubernetes/issues/85966).
 
 A message is a byte for its format, and a MessagePack array of ``[peer ID, version, pods]``.
@@ -18,11 +19,11 @@ from tulle.mesh.peername import PeerName
 
 _FORMAT = 1
 MAX_PODS = 512
-"""Of one node. Further pods are known when kubelet reports them."""
+"""Maximum number of pods that one node announces. Further pods become known when kubelet reports them."""
 
 
 class StartingPod(NamedTuple):
-    """``key`` is ``namespace/name``, ``address`` the IPv4 address as a number."""
+    """``key`` is ``namespace/name``, ``uid`` the pod's Kubernetes UID, and ``address`` its IPv4 address."""
 
     key: Annotated[str, msgspec.Meta(max_length=320)]
     uid: Annotated[str, msgspec.Meta(max_length=64)]
@@ -30,6 +31,8 @@ class StartingPod(NamedTuple):
 
 
 class _Record(NamedTuple):
+    """The starting pods of one node. ``version`` increases with each change."""
+
     version: int
     pods: tuple[StartingPod, ...]
 

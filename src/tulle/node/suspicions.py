@@ -1,7 +1,8 @@
 """Tells the other neighbours of a host that it has missed a probe, so that they probe it immediately.
 
-A suspicion is only a hint: each neighbour decides by its own probes. The mesh's routes between these
-neighbours mostly pass through the suspect, so each hop chooses the next hop itself.
+A suspicion is only a hint: each neighbour decides by its own probes. The mesh's usual routes between these
+neighbours mostly pass through the suspected host. So a suspicion is forwarded hop by hop, and each host
+chooses a next hop that avoids the suspected host.
 """
 
 from collections.abc import Iterable
@@ -20,13 +21,15 @@ _MAX_HOPS = 8
 """Ends forwarding loops. A higher limit reaches more distant neighbours, but a loop costs more messages."""
 _SEND_RATE = 4, 0.2
 _RECEIVE_RATE = 40, 4.0
-"""Burst, and suspicions per second. Beyond these, the neighbours learn of a failure from the topology, which
-is slower. Higher limits let a flapping link cause more probes."""
+"""The limits of sent and of received suspicions: the burst, and the rate per second. Beyond them, the
+neighbours learn of a failure from the topology, which is slower. Higher limits let a flapping link cause more
+probes.
+"""
 
 
 class _Suspicion(msgspec.Struct, frozen=True, array_like=True):
-    suspect: int
-    recipients: tuple[int, ...]
+    suspect: int  # the peer ID of the host that has missed a probe
+    recipients: tuple[int, ...]  # the suspect's neighbours that are reached through the receiver
     hops_left: int
 
 
@@ -42,7 +45,7 @@ class Suspicions(OnlyUnicasts):
         self._suspects: set[PeerName] = set()
 
     def report(self, suspect: PeerName, recipients: Iterable[PeerName], now: Instant) -> None:
-        """``suspect`` has missed a probe of this host."""
+        """Tell the ``recipients`` that ``suspect`` has missed a probe from this host."""
         if self._send_limit.take(now.mono):
             self._forward(suspect, recipients, _MAX_HOPS)
 

@@ -1,8 +1,10 @@
 """Chooses the transport for the link to one neighbour: the best that works and has not failed recently.
 
-After a failure, a transport must work for some time before frames use it again, and longer after several
-failures. So a path that flaps does not interrupt the traffic each time. On a new link, the best transport has
-a moment to prove that it works before frames use another transport.
+After a failure, a transport is on *trial*: it must work for some time before it is preferred again, and
+longer after several failures. So a path that flaps does not interrupt the traffic each time.
+
+On a new link, the best transport gets ``GRACE`` seconds to prove that it works, before frames use another
+transport.
 """
 
 import math
@@ -14,21 +16,23 @@ TRIAL = 4.0
 """Seconds for which a transport must work after a failure before it is preferred again."""
 MAX_TRIAL = 60.0
 GRACE = 1.0
-"""Seconds for which a new link waits for its best transport, which needs half of that."""
+"""Seconds for which a new link waits for its best transport. That transport needs about half of this time."""
 NEW_LINK_TIMEOUT = 3.0
-"""Seconds after which a new link without a working transport is reported: a path that was interrupted before
-the first frame has never worked, so no transport reports its loss."""
+"""Seconds after which a new link without a working transport is reported. This needs its own timer, because a
+transport reports the loss of a path only if the path has worked before.
+"""
 FAILURE_MEMORY = 60.0
-"""Seconds for which a failure counts."""
+"""Seconds for which a failure affects the length of the trial."""
 _FREE_FAILURES = 2
-"""Failures within that time that do not extend the trial."""
+"""How many failures within ``FAILURE_MEMORY`` get the basic ``TRIAL``. Each further failure doubles it."""
 
 
 class TransportChoice:
-    """``offered`` are the transports of both ends, the best first. ``usable`` are the offered transports that
-    may work, as far as this is known for a new link. ``extra_timeout`` extends ``GRACE`` and
-    ``NEW_LINK_TIMEOUT``, because both hosts must first write their forwarding tables. Times are monotonic
-    seconds.
+    """The choice for one link. Report probe results with ``works`` and ``fails``, and then ask for ``best``.
+
+    ``offered``: the transports that both ends offer, the best first. ``usable``: the offered transports that
+    are not already known to be unusable. ``extra_timeout`` extends ``GRACE`` and ``NEW_LINK_TIMEOUT`` on an
+    overloaded host, because both hosts must first write their forwarding tables. Times are monotonic seconds.
     """
 
     def __init__(
@@ -48,7 +52,7 @@ class TransportChoice:
         self.favourite = usable[0] if usable else None
         """The transport for which a new link waits."""
         self._wait_until = now + GRACE + extra_timeout
-        # Infinite once reported, or a transport has worked.
+        # When ``take_doubt`` becomes true. Infinite once it has been true, or a transport has worked.
         self._report_at = now + NEW_LINK_TIMEOUT + extra_timeout
         self._trial_ends: dict[str, float] = {}
         """The transports that work, each with the time from which it may be preferred."""
@@ -69,7 +73,7 @@ class TransportChoice:
         self._failures[transport] = [*recent, now]
 
     def take_doubt(self, now: float) -> bool:
-        """Whether to report that no transport worked within ``NEW_LINK_TIMEOUT``; True only once."""
+        """Whether to report now that no transport has worked within ``NEW_LINK_TIMEOUT``; True only once."""
         if now < self._report_at:
             return False
         self._report_at = math.inf
@@ -81,7 +85,11 @@ class TransportChoice:
         return self.chosen is None and (self.last is not None or self._report_at == math.inf)
 
     def best(self, now: float) -> str | None:
-        """The transport to use. The current transport needs no trial while it works."""
+        """The transport to use; None if none works, or if a new link still waits for its ``favourite``.
+
+        The current transport needs no trial while it works. If all working transports are on trial, the best
+        of them is used.
+        """
         working = [transport for transport in self.offered if transport in self._trial_ends]
         if now < self._wait_until and self.chosen is None and self.favourite not in working:
             return None

@@ -1,10 +1,10 @@
-"""The transports of this host, and which of them carries frames to each neighbour.
+"""Runs the transports of this host, and tracks which of them carries frames to each neighbour.
 
-They are kernel VXLAN, VXLAN inside WireGuard, and the sleeve, in order of preference. Each probes its own
-path, and reports ``Established``, ``Silent`` (a reply is overdue) or ``Lost``.
+The transports are kernel VXLAN, VXLAN inside WireGuard, and the sleeve, in order of preference. On each link,
+every transport probes its own path, and reports ``Established``, ``Silent`` (a reply is overdue) or ``Lost``.
 
-The ``TransportChoice`` of a link decides which working transport is used. A link is established while there
-is one. Every change is reported with its reason.
+The link's ``TransportChoice`` then decides which working transport is used, and ``collect`` returns each
+change with its reason. A link is established while any transport is chosen.
 """
 
 import math
@@ -43,9 +43,10 @@ from tulle.node.wireguard_direct_paths import is_direct_path
 
 
 class TransportChanged(msgspec.Struct, frozen=True):
-    """Frames of this link now use another transport, or none (None).
+    """The frames of this link now use another ``transport``; None: no transport works.
 
-    ``before``: the last transport that carried them, even if there was a gap since; None: there was none yet.
+    ``before``: the last transport that carried the frames, even if none worked in between; None on a new
+    link.
     """
 
     link: LinkId
@@ -98,14 +99,18 @@ TransportsEvent = (
 
 
 class Transports:
-    """``transports``: the best first. ``turned_off``: why this host does not offer some of them, by name."""
+    """Passes link events to all transports, and keeps a ``TransportChoice`` for each link in ``choices``.
+
+    ``transports``: the best first. ``turned_off``: for each transport that this host does not offer, the
+    reason as text.
+    """
 
     def __init__(self, transports: Sequence[Transport], turned_off: Mapping[str, str] | None = None) -> None:
         self._transports = {transport.name: transport for transport in transports}
         self._turned_off = turned_off or {}
         self.choices: dict[LinkId, TransportChoice] = {}
         self._reviews = DueTimes[LinkId]()  # when to reconsider the choice of each link
-        # For ``collect``, each with the name of its transport, or "".
+        # The events that wait for ``collect``, each with the name of its transport; "" if it concerns none.
         self._choice_events: list[tuple[str, TransportChanged | NoTransportYet | RelayPathChanged]] = []
         self._next_mtu_check = 0.0
         self._activity = Activity()
@@ -181,7 +186,7 @@ class Transports:
         return self.choices[link].offered.index(transport)
 
     def frame(self, data: bytes, now: Instant) -> None:
-        """Handle a frame from the TAP device. Transports ignore frames for others."""
+        """Pass a frame from the TAP device to all transports. Each ignores the frames of other transports."""
         for transport in self._transports.values():
             transport.frame(data, now)
 
@@ -227,10 +232,11 @@ class Transports:
         ]
 
     def collect(self, now: Instant) -> list[tuple[str, TransportsEvent]]:
-        """Events since the last call, with the transport's name. Changes of transports follow their causes.
+        """The events since the last call, each with the name of its transport.
 
-        ``Established`` and ``Lost`` are only returned for WireGuard's direct paths, which have no choice.
-        Control messages for links that have been closed are dropped.
+        ``TransportChanged`` comes after the events that caused it. It replaces ``Established`` and ``Lost``,
+        which are returned only for WireGuard's direct paths, as those have no ``TransportChoice``. Control
+        messages for closed links are dropped.
         """
         events: list[tuple[str, TransportsEvent]] = []
         for name, transport in self._transports.items():
@@ -266,7 +272,11 @@ class Transports:
             self._choice_events.append((name, RelayPathChanged(event.link, isinstance(event, Established))))
 
     def _increased_path_mtus(self, now: float) -> list[tuple[str, PathMtuIncreased]]:
-        """Links where a transport fails for its packet size, although another measures a sufficient MTU."""
+        """The links whose path MTU must have increased.
+
+        On such a link, one transport fails only because its packets are too large, although another transport
+        now measures an MTU that is sufficient.
+        """
         if now < self._next_mtu_check:
             return []
         self._next_mtu_check = now + MTU_CHECK_INTERVAL
@@ -284,7 +294,7 @@ class Transports:
         return max((status.path_mtu or 0 for status in statuses), default=0)
 
     def _probe_other_transports(self, name: str, link: LinkId, now: Instant) -> None:
-        """All but ``name`` probe the link now, as they may have failed or recovered for the same reason."""
+        """Let all other transports probe the link now: they may have failed or recovered with ``name``."""
         choice = self.choices.get(link)
         for transport in self._transports_named(choice.offered) if choice is not None else ():
             if transport.name != name:
@@ -305,7 +315,7 @@ class Transports:
 
 
 def _with_trial(choice: TransportChoice, name: str, status: TransportStatus, now: float) -> TransportStatus:
-    """The status, with the remaining time as its reason if the transport works again, but is not used yet."""
+    """Add the remaining trial time to the status of a transport that works again, but is not used yet."""
     remaining = choice.trial(name, now)
     if remaining is None:
         return status

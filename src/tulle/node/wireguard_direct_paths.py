@@ -6,12 +6,14 @@ pass its packets. A working path gives the forwarding tables a hop to the peer.
 A path is opened in one of four ways, and works while its probes pass:
 
 - ``found``: the sleeve reaches the peer. The path stays *found* until ``lost`` is called.
-- ``use_relay``: the sleeve does not, but a common neighbour's kernel forwards the packets (a kernel relay).
+- ``use_relay``: the sleeve does not reach the peer, but a common neighbour's kernel forwards the packets (a
+  kernel relay).
 - ``adopt``, later ``take_over``: an earlier daemon or a closed link has left a tunnel in the kernel.
 - ``rejoin``: other hosts report a former neighbour whose daemon is down.
 
-``end`` closes any path. A path that is not found is also closed when it fails or is not needed (``keep``).
-Otherwise it stays, because the kernel at the other end works without its daemon.
+``end`` closes any path. ``keep`` also closes a path that is not *found*, if it has failed or is not needed.
+Losing the sleeve's path alone closes no working path: the sleeve stops with the peer's daemon, but the peer's
+kernel continues.
 """
 
 from collections.abc import Container, Iterable
@@ -32,15 +34,18 @@ INHERITED_LIFETIME = 30.0
 
 
 class _Path(msgspec.Struct):
-    """``found``: the sleeve reaches the peer. If not, the path is kept at least until ``kept_until``."""
+    """The state of the WireGuard path to one peer."""
 
     short_id: ShortId
-    found: bool = True
-    kept_until: float = 0.0
+    found: bool = True  # the sleeve reaches the peer
+    kept_until: float = 0.0  # a path that is not found may take until this monotonic time to begin working
 
 
 class WireguardDirectPaths:
-    """For the transport, each path is a link with a negative id."""
+    """Opens and closes these paths in the WireGuard ``transport``, which probes them.
+
+    The transport knows only links, so each path is presented to it as a link with a negative id.
+    """
 
     def __init__(self, transport: WireguardTransport, rng: Random) -> None:
         self._transport = transport
@@ -79,12 +84,18 @@ class WireguardDirectPaths:
                 self.end(peer, now)
 
     def adopt(self, addresses: Iterable[str]) -> None:
-        """Add addresses to which an earlier daemon or link had paths. The other ends may still use them."""
+        """Note the tunnels that an earlier daemon or a closed link has left, by their addresses inside
+        WireGuard.
+
+        The other ends may still use these tunnels.
+        """
         self._inherited.update(addresses)
 
     def take_over(self, peer: PeerName, short_id: ShortId, now: Instant) -> None:
-        """Open a path if this peer's address was adopted. Called once the mesh reaches the peer through other
-        hosts, and so knows its short id."""
+        """Open a path if this peer's address was adopted.
+
+        Call this once the mesh reaches the peer through other hosts, and so knows its short id.
+        """
         address = self._transport.address_of(peer) if self._inherited and peer not in self._paths else ""
         if address in self._inherited:
             self._inherited.discard(address)
@@ -99,7 +110,7 @@ class WireguardDirectPaths:
     def keep(self, peers: Container[PeerName], now: Instant, unneeded: Container[PeerName] = ()) -> None:
         """Close each path that is not found, if one of these applies:
 
-        - Its peer is not among ``peers``.
+        - Its peer is not among ``peers``, the hosts that may still be alive.
         - ``kept_until`` has passed, and the path does not work.
         - ``kept_until`` has passed, and its peer is ``unneeded``: it gets a path only when there is traffic.
         """
@@ -128,7 +139,7 @@ class WireguardDirectPaths:
         return peer in self._paths and self._paths[peer].found
 
     def is_useful(self, peer: PeerName, now: Instant) -> bool:
-        """Whether this open path works, or still has time to."""
+        """Whether this open path works, or is so new that it may still begin to work."""
         return now.mono < self._paths[peer].kept_until or self.works(peer)
 
     def works(self, peer: PeerName) -> bool:
@@ -143,7 +154,7 @@ class WireguardDirectPaths:
         return {peer: hop for peer, hop in self.direct().items() if self.works(peer)}
 
     def direct(self) -> dict[PeerName, Hop]:
-        """The hops of all paths, which the kernel needs for testing them."""
+        """The hops of all paths, working or not, because the kernel needs a hop to send probes."""
         hops = {peer: self._transport.hop(_link(peer)) for peer in self._paths}
         return {peer: hop for peer, hop in hops.items() if hop is not None}
 

@@ -1,8 +1,11 @@
 """Publishes this host's WireGuard public key, signed with its host key, and looks up the other hosts' keys.
 
-So WireGuard authenticates the sending host, and passwords play no part: traffic continues when they
-change. A host whose key was revoked has no WireGuard key any more. A host's address *inside* the tunnel is
-a hash of its public key, so two hosts with one such address are taken for clones.
+Because of that signature, WireGuard authenticates the sending host itself. The cluster's password plays no
+part, so traffic continues when it changes. When a host is revoked, other hosts no longer use its WireGuard
+key.
+
+A host's address *inside* the tunnel is a hash of its WireGuard public key. Two hosts with the same address
+inside are taken for clones of one machine, and their key is not used.
 """
 
 from collections import Counter
@@ -21,24 +24,26 @@ _SIZE = 32
 
 
 def private_key(seed: bytes) -> bytes:
-    """The WireGuard key of the host whose host key has this seed, with bits fixed as the kernel does."""
+    """Derive a host's private WireGuard key from the seed of its host key, clamped as the kernel does."""
     key = expand(seed, b"tulle wireguard key 1")
     return bytes([key[0] & 248, *key[1:31], key[31] & 127 | 64])
 
 
 class WireguardKeys:
-    """The WireGuard keys of all members. ``private`` is the key of this host, ``me``."""
+    """The WireGuard keys of all members. ``me`` and ``private``: this host's peer ID and private key."""
 
     def __init__(self, me: PeerName, private: bytes, members: MembersChannel) -> None:
         self._me = me
         self.public = public_key(private)
         self._members = members
         self._seen: object = None
-        """The view of the members at the last check."""
+        """``members.view`` at the last call of ``changed``. It is a new object after each change of the
+        members.
+        """
         self._owners: Counter[str] = Counter()
         """How many hosts have each address inside WireGuard."""
         self.addresses: frozenset[str] = frozenset()
-        """The addresses inside WireGuard, without the counts."""
+        """The addresses of all members inside WireGuard."""
         members.publish(PUBLISHED, self.public)
         self.changed()
 
@@ -55,7 +60,7 @@ class WireguardKeys:
         return True
 
     def identify(self, peer: PeerName) -> bytes | str:
-        """The key of a peer, or why it cannot be used."""
+        """A peer's public key as bytes, or else a text that says why it cannot be used."""
         key = self._members.published(peer, PUBLISHED)
         if key is None or len(key) != _SIZE:
             return "the peer has not announced its WireGuard key yet"

@@ -42,12 +42,12 @@ _TURNED_OFF = "turned off here"
 class NodeConfig:
     """What the options and the kernel decide about a node.
 
-    - ``mesh``: without the fields that come from stored records.
+    - ``mesh``: the mesh's settings. ``create_parts`` fills in the fields that come from stored records.
     - ``ipam``, ``dns_domain``, ``wireguard_key``: None turns that part off.
     - ``closed_ports``: ports that containers must not reach, in addition to the mesh ports.
     - ``allows_weave_net``: whether a peer may prove only the password, and no host key.
-    - ``no_ebpf``, ``no_wireguard``: why this host cannot use it; empty if it can.
-    - ``relay_tables``: what an earlier daemon left in the kernel; None if the kernel cannot relay.
+    - ``no_ebpf``, ``no_wireguard``: why this host cannot use eBPF or WireGuard; empty if it can.
+    - ``relay_tables``: the kernel relay tables that an earlier daemon left; None if the kernel cannot relay.
     """
 
     mesh: MeshConfig
@@ -72,9 +72,10 @@ def create_parts(
     new_allocator: Callable[[IpamConfig, Random, Sequence[RecordTuple]], Allocator] = Allocator,
     keyless_session: type[WeaveSession] = WeaveSession,
 ) -> Parts:
-    """All parts of a node. With the last two arguments, the simulator imitates Weave Net peers.
+    """Create all parts of a node, and restore their state from the stored ``records``.
 
-    ``members``: the channel of host keys; None if this host has no key. ``records``: its stored state.
+    ``members``: the membership channel; None in an unauthenticated cluster. The simulator replaces
+    ``new_allocator`` and ``keyless_session`` to imitate Weave Net peers.
     """
     name, uid, port = config.mesh.name, config.mesh.uid, config.mesh.port
     mesh_config = replace(
@@ -97,7 +98,7 @@ def create_parts(
         if wireguard and wireguard_paths and config.relay_tables is not None:
             relays = KernelRelays(mesh, wireguard, wireguard_paths, config.relay_tables)
     ipam = config.ipam
-    if ipam is not None and members is not None and members.is_ephemeral:
+    if ipam is not None and members is not None and members.is_ephemeral:  # it has no vote in the bootstrap
         ipam = replace(ipam, bootstrap=Observer(), is_ephemeral=True)
     return Parts(
         mesh=mesh,
@@ -128,7 +129,10 @@ def create_parts(
 def _wireguard(
     config: NodeConfig, members: MembersChannel | None, rng: Random, schedule: ProbeSchedule
 ) -> tuple[WireguardTransport | None, WireguardKeys | None]:
-    """The transport, and the keys of all hosts. Without a key, the transport only reports why it is off."""
+    """The WireGuard transport, and the WireGuard keys of all hosts. An unauthenticated cluster has neither.
+
+    If this host has no WireGuard key, it gets only a transport that reports why it is off.
+    """
     if members is None:
         return None, None
     mtu, port, watch_uid = config.mtu, config.mesh.port, rng.getrandbits(64)

@@ -1,13 +1,15 @@
-"""Saves records before anything that depends on them is sent.
+"""Saves records to disk before anything that depends on them is sent. For example, an allocated address is
+revealed only when it is saved, so that a crash cannot make this host allocate it twice.
 
-A record is kept until a write with its latest value has succeeded. Until then, responses that depend on it
-wait here, and messages to other hosts wait in their sender, IPAM or the nameserver. If a write fails, the
-responses become errors, and all records are written again: with the next new record, or after a second.
-Staged settings (``resources.channel``) are the exception: they get one attempt, because their command reports
-the failure.
+A record stays queued until a write with its latest value has succeeded. Meanwhile the allocator's responses
+wait here, and messages to other hosts wait in IPAM or the nameserver. One write runs at a time. The node
+continues during it, and the next write has all records that have accumulated.
 
-Writing may take time. The node continues meanwhile, and saves the records that accumulate together
-afterwards.
+If a write fails, the waiting responses become errors. All queued records are written again with the next new
+record, or after a second.
+
+*Staged* settings are the exception. They are a user's changes that apply only once they are on disk
+(``resources.channel``). They get one attempt, because the user's command reports the failure.
 """
 
 import math
@@ -28,8 +30,10 @@ Commit = Callable[[Sequence[Save]], None]
 
 Written = Callable[[StorageError | None], None]
 Write = Callable[[Sequence[Save], Written], None]
-"""Starts to write records like ``Commit``. Calls ``Written`` once with the result, before it returns or
-later. In the second case ``Node.collect`` must be called again."""
+"""Starts to write records like ``Commit``, and calls ``Written`` once with the error or None.
+
+That call may come before or after ``Write`` returns. If it comes after, call ``Node.collect`` again.
+"""
 
 RETRY_SECONDS = 1.0
 """Seconds until a failed write is repeated, unless there are new records to write."""
@@ -50,7 +54,7 @@ def synchronous(commit: Commit) -> Write:
 
 
 class WriteAhead:
-    """Saves the records of these parts and those passed to ``keep``, one batch at a time."""
+    """Saves the records of ``ipam``, ``names`` and ``settings``, and the records passed to ``keep``."""
 
     def __init__(
         self,
@@ -61,26 +65,26 @@ class WriteAhead:
     ) -> None:
         self._write, self._ipam, self._names = write, ipam, names
         self._settings = settings or SettingsChannel()
-        self._settings.waits_for_disk = True  # it *stages* a user's change, which applies only once written
+        self._settings.waits_for_disk = True  # so that it stages a user's changes
         # What waits for the disk:
         self._unsaved: dict[tuple[str, str], Save] = {}  # by kind and key, including those being written
         self._answers: list[Done] = []  # the allocator's responses, which may depend on unsaved records
-        self._has_new = False  # one of those came after the last write began, so do not wait for ``retry_at``
-        self._events: list[Done | Failed | Log] = []  # what waits no longer; ``save`` returns it
+        self._has_new = False  # a record or response is newer than the last write, so skip the retry's pause
+        self._events: list[Done | Failed | Log] = []  # released responses and log lines, for ``save``
         # The writes:
         self._is_writing = False
         self._writes = 0  # how many have begun
         self.error: StorageError | None = None  # of the last write
-        self.retry_at = math.inf
+        self.retry_at = math.inf  # when to repeat a failed write
         self._now = 0.0  # the monotonic time of the last ``save``
 
     @property
     def turn(self) -> int | None:
-        """The number of the write in progress, or None. A caller waits for that write until this changes."""
+        """The number of the write in progress, or None. To wait for that write, wait until this changes."""
         return self._writes if self._is_writing else None
 
     def is_saved(self, kind: str, key: str | None = None) -> bool:
-        """Whether the record with this key that was passed to ``keep`` is on disk; None: all of the kind."""
+        """Whether a record that was passed to ``keep`` is on disk. Without a key: all of this kind."""
         return not any(its_kind == kind and key in (None, its_key) for its_kind, its_key in self._unsaved)
 
     def keep(self, record: Save) -> None:
@@ -152,6 +156,7 @@ class WriteAhead:
 
 
 def _refusal(result: object, reason: StorageError) -> UserError:
+    """The error that replaces the allocator's ``result``, which could not be saved."""
     if isinstance(result, IPv4Interface):
         text = (
             f"the address could not be written to disk ({reason}), so it was not allocated; make room on the"

@@ -1,9 +1,11 @@
 """Connects the leases of ephemeral hosts with the other parts of a node.
 
-When a lease runs out, the host is fenced, and the names and addresses of its containers are withdrawn. The
-permanent hosts then remove it (``Expiry``).
+A lease limits how long an ephemeral host stays in the cluster without contact to a permanent host. When it
+runs out, the ephemeral host is fenced, and the DNS names and addresses of its containers are withdrawn. The
+permanent hosts then remove the host (``Expiry``).
 
-Leases are stored as statements, of which ``members.view`` is the current result.
+Leases are stored as membership statements. ``members.view`` is the membership that follows from all
+statements, and is a new object after each change.
 """
 
 from collections import deque
@@ -32,9 +34,11 @@ from tulle.node.shared_state import SharedState
 
 
 class Leases(OnlyUnicasts):
-    """The channel "tulle-leases": the holder on an ephemeral host, grantor and expiry on a permanent host.
+    """The channel "tulle-leases", which carries renewals and grants.
 
-    It appends to the node's ``events``, and calls ``forget`` for a removed host.
+    On an ephemeral host, it runs the ``Holder``, which renews the lease. On a permanent host, it runs the
+    ``Grantor``, which responds to renewals, and the ``Expiry``. It appends to the node's ``events``, and
+    calls ``forget`` for each removed host.
     """
 
     name = "tulle-leases"
@@ -57,12 +61,14 @@ class Leases(OnlyUnicasts):
         self._grantor = Grantor(members, ipam, self.expiry, self.outbox, self._is_saved)
         self._reachable: frozenset[PeerName] = frozenset()  # the hosts to which the mesh has a route
 
-        # An ephemeral host is *active* while it has a lease. When that has *ended*, it is later *removed*.
+        # An ephemeral host is first *active*. Then its lease has *ended*, and finally the host is *removed*.
         self._hosts: Mapping[PeerName, EphemeralHost] = members.view.ephemeral  # at the last ``_observe``
         self._active: frozenset[PeerName] = frozenset()  # at the last ``_observe``
-        self._ended = deque[PeerName](maxlen=MAX_HOSTS)  # the most recent ones, to notice their return
+        self._ended = deque[PeerName](maxlen=MAX_HOSTS)  # the latest ended hosts, to notice their return
         self.removed: set[PeerName] = set()
-        """Removed hosts that are still in the topology, and would seem lost when they drop out of it."""
+        """The removed hosts that are still in the topology. ``forget`` is called for them again until they
+        have left it, because the mesh would otherwise report them as lost.
+        """
 
         # ``update`` skips a step while its input is the same object. None forces the step.
         self._observed_view: View | None = None  # the input of the last ``_observe``
@@ -84,14 +90,16 @@ class Leases(OnlyUnicasts):
         self._reachable, self._observed_view = frozenset(self._mesh.routes.unicast_all), None
 
     def tick(self, now: Instant) -> None:
-        """Nothing: ``update`` follows every tick."""
+        """Does nothing, because the node calls ``update`` after every tick."""
 
     def next_deadline(self) -> float:
         return self.expiry.due if self.holder is None else self.holder.next_deadline()
 
     def update(self, now: Instant) -> bool:
-        """Renew or grant leases, and advance removals. Returns whether that changed the members or the ring,
-        or left messages or events to handle.
+        """Renew or grant leases, and advance removals.
+
+        Returns whether the node has more to do: the members or the ring have changed, or there are new
+        messages or events.
         """
         view, ring, events_before = self._members.view, self._ipam.ring, len(self._events)
         if view is not self._observed_view or now.mono >= self.expiry.due:
@@ -110,6 +118,7 @@ class Leases(OnlyUnicasts):
         return has_changed or bool(self.outbox) or len(self._events) > events_before
 
     def _observe(self, view: View, now: Instant) -> None:
+        """Pass the current ephemeral hosts on to IPAM, DNS, and the holder or the expiry."""
         self._observed_view, self._advanced_ring = view, None
         active = frozenset(name for name, host in view.ephemeral.items() if host.is_active)
         self._ipam.peers.ephemeral = EphemeralPeers(frozenset(view.ephemeral), active, view.coordinator)
@@ -121,8 +130,11 @@ class Leases(OnlyUnicasts):
             self.holder.peers_changed()
 
     def _forget_names(self, active: frozenset[PeerName], view: View) -> None:
-        """Drop a host's names before its addresses are reclaimed, and again when it returns: a host that has
-        missed the removal may have reported them meanwhile."""
+        """Drop the DNS names of the hosts that are not active, before their addresses are reclaimed.
+
+        The names are dropped again when such a host returns, because a host that has missed the removal may
+        have reported the old names meanwhile.
+        """
         ended, returned = self._active - active, (active - self._active).intersection(self._ended)
         self._active = active
         self._ended += sorted(ended)

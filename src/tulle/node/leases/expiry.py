@@ -1,14 +1,19 @@
-"""Removes ephemeral hosts that have left or vanished. It runs on every permanent host.
+"""Removes ephemeral hosts that have left or vanished, and reclaims their addresses. It runs on every
+permanent host.
 
-Each host reports which ephemeral hosts are overdue there: it has run for two lease periods without contact to
-them. Each step needs the same report from all permanent hosts:
+An ephemeral host is *overdue* on a permanent host if it has announced that it leaves, or if that permanent
+host has run for two lease periods without contact to it. Each permanent host gossips a *report* of its
+overdue hosts. The removal has three steps, and each waits until all permanent hosts report the same:
 
-1. Overdue: the sponsors end the lease. A host that has stored this never renews the lease again.
-2. Ended, and still overdue: no grant is valid any more, so the coordinator takes the addresses.
-3. Ended, and without addresses: the sponsors withdraw the lease. The host can now join again.
+1. The host is overdue. Its sponsors mark the lease as ended. A permanent host that has stored this never
+   renews the lease again.
+2. The lease has ended, and the host is still overdue, so no grant is valid any more. The coordinator, the
+   permanent host with the lowest peer ID, takes over its addresses.
+3. The lease has ended, and the host has no addresses. Its sponsors withdraw the lease, so it can join again.
 
-A report names the permanent hosts and the ring entries that its author knew. So a new permanent host, a late
-donation of addresses or a change of the coordinator cannot be overlooked.
+A report includes digests of the permanent hosts and of the ring entries that its author knew. So reports
+differ, and the removal waits, until all authors know of a new permanent host, of addresses that were given to
+the ephemeral host late, or of a new coordinator.
 """
 
 import math
@@ -24,25 +29,28 @@ from tulle.mesh.peername import PeerName
 
 LEASES_UNTIL_REMOVAL = 2
 MAX_REPORTED = 500
-"""Hosts that fit into one report. The others follow when these are removed."""
+"""The number of hosts that fit into one report. Further hosts are reported when these have been removed."""
 
 
 class Expiry:
+    """``observe`` finds the overdue hosts. ``advance`` publishes the report and takes the agreed steps."""
+
     def __init__(self, members: MembersChannel, ipam: Allocator) -> None:
         self._members, self._sponsor, self._ipam = members, members.sponsor, ipam
         self._me = ipam.config.peer
         self._reachable: Set[PeerName] = frozenset()
         self._permanent = members.view.present  # the host keys of the permanent members
         self._last_contact: dict[PeerName, float] = {}
-        """By the monotonic clock; inf while the host is reachable."""
+        """When each ephemeral host was last in contact, by the monotonic clock; inf while it is reachable."""
         self._overdue: list[PeerName] = []
         self.due = math.inf
         """When the next host becomes overdue."""
 
     def granted(self, name: PeerName, now: Instant) -> None:
+        """This host has renewed a lease, so the time without contact to that host starts again."""
         self._last_contact[name] = max(self._last_contact.get(name, now.mono), now.mono)
         if name in self._overdue:
-            self.due = now.mono
+            self.due = now.mono  # so that ``observe`` runs again, and takes the host off the list
 
     def observe(self, reachable: Set[PeerName], now: Instant) -> None:
         """Find the overdue hosts. Call this after every change of the members or the topology."""
@@ -63,7 +71,9 @@ class Expiry:
                 self.due = min(self.due, overdue_at)
 
     def waits_for(self) -> list[PeerName]:
-        """The permanent hosts that hold up the removal of an overdue host."""
+        """The permanent hosts that hold up the removal of an overdue host, because they are unreachable or do
+        not support leases.
+        """
         key_by_permanent_host = self._members.view.keys
         others = key_by_permanent_host.keys() - {self._me} if self._overdue else ()
         return sorted(
@@ -73,14 +83,18 @@ class Expiry:
         )
 
     def advance(self, now: Instant) -> None:
-        """Report, and take the steps that all agree on. The statements and the ring must be on disk."""
+        """Publish this host's report, and take the steps on which all permanent hosts agree.
+
+        The statements and the ring must be on disk before this is called.
+        """
         view = self._members.view
         if self._members.own.public not in view.present:  # this host is not a permanent member
             return
         agreed = self._agreed(self._report())
         for name, statement_id in self._sponsor.statement_ids().items():
             host, verdict = view.ephemeral.get(name), agreed.get(name)
-            # In a report, ``ended`` means that its author never renews the lease; ``blocks`` are its ranges.
+            # ``verdict.ended``: no permanent host renews the lease. ``verdict.blocks``: a digest of the
+            # ephemeral host's address ranges; empty if it has none.
             has_ended_without_addresses = verdict is not None and verdict.ended and not verdict.blocks
             if host is None or has_ended_without_addresses:
                 self._sponsor.withdraw(statement_id)  # step 3

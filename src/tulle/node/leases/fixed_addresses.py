@@ -1,8 +1,10 @@
-"""Finds the addresses outside the IPAM ring that other hosts have taken while this host was fenced.
+"""Finds the fixed addresses of this ephemeral host's containers that other hosts have taken while this host
+was fenced.
 
-The ring keeps addresses unique, but does not cover a *fixed* address, which a user or Docker chose in the
-lower half of an isolated network or outside the shared range. Other hosts know it only from this host's
-advertisements, which end with its lease.
+The IPAM ring keeps allocated addresses unique, but does not cover *fixed* addresses. A user or Docker chooses
+those, in the lower half of an isolated network or outside the shared range. Other hosts know that a fixed
+address is in use only from this host's advertisements. These end with the lease, so another host may then use
+the address too.
 """
 
 from collections.abc import Iterator
@@ -13,11 +15,13 @@ from tulle.networks.channel import NetworkChannel
 from tulle.networks.container_reference import CLIENT
 
 ADVERTISEMENT_WAIT = 3.0
-"""Seconds to wait after a new lease for the advertisements of other hosts, which may arrive later than it."""
+"""Seconds for which a host stays fenced after a new lease, because other hosts' advertisements may arrive
+later than the lease.
+"""
 
 
 def fixed_addresses(ipam: Allocator) -> Iterator[tuple[str, IPv4Interface]]:
-    """Pairs of a container id and an address outside the shared range that it holds here.
+    """The addresses outside the shared range that this host's containers hold, as (container id, address).
 
     VPN clients are left out, because all VPN endpoints hold a client's address.
     """

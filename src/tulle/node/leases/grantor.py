@@ -1,7 +1,11 @@
-"""Responds on a permanent host when ephemeral hosts ask to renew their host leases.
+"""Runs on a permanent host, and grants the requests of ephemeral hosts to renew their leases.
 
-Permanent hosts publish the lease as a statement. It includes the ephemeral host's description of itself,
-which each renewal repeats.
+Each renewal includes the ephemeral host's signed *description* of itself, which says for example whether it
+is leaving. An ephemeral host cannot publish statements, so permanent hosts publish its description as part of
+its lease statement.
+
+``receive`` publishes a new description and queues the renewal. ``update`` sends the grant once that statement
+is on disk.
 """
 
 from collections.abc import Callable
@@ -17,7 +21,7 @@ from tulle.node.leases.messages import GRANT_CONTEXT, NONCE_SIZE, Grant, Renewal
 
 
 class Grantor:
-    """Grants a lease only once it is on disk. ``is_saved``: whether the statement with an ID is on disk."""
+    """``is_saved`` tells whether the statement with an ID is on disk. Grants are appended to ``outbox``."""
 
     def __init__(
         self,
@@ -29,7 +33,7 @@ class Grantor:
     ) -> None:
         self._members, self._ipam, self._expiry = members, ipam, expiry
         self._outbox, self._is_saved = outbox, is_saved
-        self._waiting: dict[PeerName, Renewal] = {}
+        self._waiting: dict[PeerName, Renewal] = {}  # the latest ungranted renewal of each ephemeral host
 
     def receive(self, renewal: Renewal, sender: PeerName) -> None:
         """Publish the description in a renewal if it is new, and queue the renewal for ``update``."""
@@ -39,9 +43,10 @@ class Grantor:
             self._waiting[sender] = renewal
 
     def update(self, now: Instant) -> None:
-        """Grant the queued renewals whose statement is on disk, or is published by another host.
+        """Grant the queued renewals whose lease statement is on disk here, or is published by another host.
 
-        Without that wait, a crash could bring back an older description, which may say that the host left.
+        Without the wait for the disk, a crash could bring back an older description, which may say that the
+        host has left.
         """
         ids = self._members.sponsor.statement_ids() if self._waiting else {}
         for name in [name for name in self._waiting if name not in ids or self._is_saved(ids[name])]:
@@ -52,8 +57,10 @@ class Grantor:
                 self._outbox.append(Unicast(name, encode(Grant(renewal.nonce, signature))))
 
     def _may_grant(self, name: PeerName, renewal: Renewal) -> bool:
-        """Whether the lease is active, the sender agrees with us on its description and its ring entries, and
-        we are still a member. A host with an outdated ring may have lost its addresses.
+        """Whether the lease is active, the sender's state matches ours, and this host is still a member.
+
+        The sender's state is its description and a digest of its ring entries. If its ring is outdated, it
+        may have lost its addresses without knowing.
         """
         view = self._members.view
         host = view.ephemeral.get(name)

@@ -3,8 +3,9 @@
 The host sends a ``Renewal`` to a permanent host, which responds with a signed ``Grant``. Each renewal
 includes the host's signed description, which says among other things whether it is leaving (``gone``).
 
-After the lease, other hosts may reuse this host's addresses. So the kernel gets a deadline, the fence, at
-which it cuts the containers off even without the daemon. A *closed* fence blocks them now.
+Once the lease has run out, other hosts may reuse this host's addresses. So the kernel gets a deadline, the
+fence, at which it cuts the containers off even without the daemon. The fence is *closed* if they are cut off
+already.
 """
 
 import math
@@ -29,15 +30,15 @@ from tulle.node.leases.messages import GRANT_CONTEXT, NONCE_SIZE, Grant, Renewal
 from tulle.node.node_events import Fence
 
 RENEWALS, MAX_INTERVAL = 6, 60.0
-"""Renewals in the time of one lease, and the maximum seconds between two."""
+"""The number of renewals in one lease period, and the maximum seconds between two renewals."""
 RETRY = 2.0
-"""Seconds until the next permanent host is asked."""
+"""Seconds without a grant after which the next permanent host is asked."""
 _MAX_OPEN = 16  # unanswered renewals for which a grant is still accepted
 
 
 class _Request(NamedTuple):
     renewal: Renewal
-    grantor: bytes
+    grantor: bytes  # the host key of the permanent host that was asked
     sent_at: float
 
 
@@ -53,7 +54,9 @@ class Holder:
         """The end of the lease on the monotonic clock; -inf: there is none."""
         self.fence: Fence | None = None  # the last one that ``update`` has returned
         self._closed_until: float | None = None
-        """After a new lease, a host with fixed addresses stays fenced until then, to learn who uses them."""
+        """After a new lease, a host with ``fixed_addresses`` stays fenced until this time, to learn whether
+        other hosts have taken those addresses.
+        """
         self._was_cut_off = False  # only for the log
         self.has_left = False
         """Whether a permanent host has confirmed that this host leaves."""
@@ -64,7 +67,7 @@ class Holder:
         self._grantor_turn = 0  # the index of the next grantor to ask
         self._description: Statement | None = None  # as last signed
         self._admissions = members.gatekeeper.admissions
-        """How often this host had been admitted at the last update. A new admission voids its lease."""
+        """How often this host had been admitted at the last ``update``. A new admission voids the lease."""
 
     @property
     def has_lease(self) -> bool:
@@ -75,17 +78,20 @@ class Holder:
         return self.fence is not None and self.fence.is_closed
 
     def taken_addresses(self) -> list[tuple[str, IPv4Address]]:
-        """The addresses outside the cluster's range that keep the fence closed, because another host uses
-        them by now. Each comes with its holder's ident."""
+        """The addresses that keep the fence closed, as (holder's ident, address).
+
+        They are outside the cluster's range, and another host has begun to use them.
+        """
         fixed = fixed_addresses(self._ipam) if self.is_fenced else ()
         return [(ident, address.ip) for ident, address in fixed if is_used_elsewhere(address, self._networks)]
 
     def shorten(self, seconds: float) -> None:
-        """The machine was suspended for this long, which the monotonic clock has not counted."""
+        """Shorten the lease by the time of a suspend, which the monotonic clock has not counted."""
         self.expires_at -= seconds
         self._restart_renewals()
 
     def receive(self, grant: Grant, now: Instant) -> None:
+        """Extend the lease, if this is a valid grant for an open renewal."""
         request = next((sent for sent in self._open_requests if sent.renewal.nonce == grant.nonce), None)
         host = self._own_entry()
         if request is None or host is None:
@@ -95,11 +101,12 @@ class Holder:
         if not self.has_lease and any(fixed_addresses(self._ipam)):
             self._closed_until = now.mono + ADVERTISEMENT_WAIT
         self._open_requests.clear()
-        self._grantor_turn -= 1  # stay with the host that responds
+        self._grantor_turn -= 1  # ask the same host again next time
         self._renew_at = request.sent_at + min(host.lease.seconds / RENEWALS, MAX_INTERVAL)
         self.expires_at = request.sent_at + host.lease.seconds
 
     def peers_changed(self) -> None:
+        """If renewals have paused because no grantor was reachable, try again now."""
         if self._renew_at == math.inf:
             self._renew_at = -math.inf
 
@@ -107,7 +114,8 @@ class Holder:
         """Expire the lease, send a renewal if one is due, and return the fence if it has changed."""
         host, description = self._own_entry(), self._members.description.current()
         if self._admissions != self._members.gatekeeper.admissions:
-            # It may have been removed while its clock stood still, as in a paused virtual machine.
+            # This host was admitted anew, so it had been removed. Its lease can still seem valid if its clock
+            # stood still, as in a paused virtual machine.
             self._admissions, self.expires_at = self._members.gatekeeper.admissions, -math.inf
             self._restart_renewals()
         if host is None or description.gone or now.mono >= self.expires_at:
@@ -129,7 +137,7 @@ class Holder:
         return min(self._renew_at, expiry, self._closed_until or math.inf)
 
     def _own_entry(self) -> EphemeralHost | None:
-        """This host in the membership; None if it is unknown, its lease was ended, or it has another key."""
+        """This host's entry in the membership; None if there is none, or it has ended or has another key."""
         host = self._members.view.ephemeral.get(self._me)
         is_valid = host is not None and not host.lease.ended and host.lease.key == self._members.own.public
         return host if is_valid else None
@@ -139,7 +147,11 @@ class Holder:
         self._renew_at = -math.inf
 
     def _signed_description(self, body: bytes, published: Statement | None, now: Instant) -> Statement:
-        """The description to send. Its version is higher than in any earlier run, saved or not."""
+        """The signed description for the next renewal. ``published``: the copy that the sponsors gossip.
+
+        It is signed again if ``body`` has changed, or if the published copy is newer. The new version is
+        higher than in any earlier run, whether or not that run has saved its version.
+        """
         current = self._description
         if current is None or current.body != body or current.order < order_of(published):
             version = max(int(now.wall * 1000), order_of(current)[0] + 1, order_of(published)[0] + 1)
@@ -150,9 +162,11 @@ class Holder:
     def _send_renewal(
         self, description: Statement, host: EphemeralHost, reachable: Set[PeerName], now: Instant
     ) -> None:
-        """Send a renewal to the next permanent host in turn. Sponsors come first, because any other host
-        would need an extra record to publish the description. The XOR spreads ephemeral hosts over the
-        grantors."""
+        """Send a renewal to the next permanent host in turn.
+
+        Sponsors come first, because any other host would need an extra statement to publish the description.
+        Sorting by the XOR of both peer IDs spreads the ephemeral hosts over the grantors.
+        """
         members, keys = self._members, self._members.view.keys
         grantors = sorted(
             (name for name in keys if name in reachable and members.published(name, GRANTS_LEASES)),
@@ -168,7 +182,11 @@ class Holder:
             self._outbox.append(Unicast(grantor, encode(renewal)))
 
     def _fence_events(self, is_leaving: bool) -> list[Fence | Log]:
-        """The host also stays fenced while a container has an address that may be in use elsewhere."""
+        """The new fence if it has changed, with a log line if it opens or closes.
+
+        Even with a lease, the host stays fenced while a container has an address that may be in use
+        elsewhere.
+        """
         is_current = self.has_lease and self._closed_until is None
         may_open = is_current and not self._ipam.uses_foreign_addresses and not self.taken_addresses()
         fence = Fence(self.expires_at if may_open else -math.inf)

@@ -1,4 +1,4 @@
-"""The messages with which an ephemeral host renews its host lease, and a permanent host grants that."""
+"""The messages with which an ephemeral host asks to renew its lease, and a permanent host grants that."""
 
 import msgspec
 

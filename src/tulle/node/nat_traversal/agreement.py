@@ -1,9 +1,9 @@
-"""Derives the keys of a direct path.
+"""Derives the keys of a direct path, so that the hosts that relay the key exchange cannot compute them.
 
-Each end makes a key pair (X25519) and sends the public key over the mesh. The keys are derived (HKDF with
-SHA-256, RFC 5869) from the shared secret, both public keys, both peer IDs, and an authentication secret: a
-secret derived from the host keys. So a relay that forwards the public keys can neither compute the secret nor
-impersonate an end.
+Each end makes a key pair (X25519) and sends the public key over the mesh. The path's keys are derived (HKDF
+with SHA-256, RFC 5869) from the X25519 result, both public keys, both peer IDs, and a *proof*. The proof is a
+secret that follows from the host keys of both ends. So a relay that forwards the public keys can neither
+compute the path's keys nor impersonate an end.
 """
 
 from hashlib import sha256
@@ -34,9 +34,9 @@ def public_key(private: bytes) -> bytes:
 
 
 def common_secret(private: bytes, me: End, other: End, proof: bytes | None, purpose: bytes) -> bytes:
-    """The shared secret (32 bytes) of both ends for this purpose. ``proof``: the authentication secret.
+    """The secret (32 bytes) that both ends compute for this purpose. ``proof`` may be None.
 
-    Raises BadMessage for an invalid key, with which an attacker could compute the secret.
+    Raises BadMessage for an invalid public key, with which an attacker could compute the secret.
     """
     try:
         shared = crypto_scalarmult(private, other.key)

@@ -1,10 +1,14 @@
 """Chooses the candidate addresses for NAT traversal: which of our addresses to announce, and which of a
 peer's to try.
 
-An offer makes us send some packets to each of its addresses. So the number is limited, and addresses are
-ignored if they have several receivers, do not leave this host, or are inside the overlay network. Tunnel
-addresses are ignored too. Our floating addresses, which may move to another host as with keepalived, are not
-announced.
+This host sends some packets to each address that a peer announces. So the number of addresses is limited, and
+these are never used:
+
+- Multicast, broadcast, loopback and link-local addresses.
+- Container addresses.
+- Addresses in the subnet of one of our tunnel interfaces, such as a VPN.
+
+Our floating addresses, which may move to another host as with keepalived, are not announced.
 """
 
 from collections.abc import Iterable, Mapping, Sequence
@@ -19,11 +23,14 @@ from tulle.node.reach import Interface, Reach
 _BROADCAST = IPv4Address("255.255.255.255")
 MAX_LOCAL = 4
 MAX_SEEN = 4
-"""Limits for each IP version: our interfaces' addresses, and those at which peers see us."""
+"""How many addresses are announced for each IP version: from our interfaces, and as peers see us."""
 
 
 class LocalAddresses:
-    """``port`` is the mesh port; ``overlay`` the network of the containers, if known."""
+    """This host's addresses, from its interfaces and as other peers see them from outside a NAT.
+
+    ``port``: the mesh port. ``overlay``: the containers' address range, if known.
+    """
 
     def __init__(self, port: int, overlay: IPv4Network | None) -> None:
         self._port = port
@@ -51,6 +58,7 @@ class LocalAddresses:
         return self.candidates() != before
 
     def candidates(self) -> tuple[Candidate, ...]:
+        """The addresses to announce to a peer."""
         local = self._choose([UdpAddress(str(address.ip), self._port) for address in self._local], MAX_LOCAL)
         outside = [at for at in self._seen if self._is_usable(ip_address(at.ip)) and at not in local]
         seen = self._choose(outside, MAX_SEEN)
@@ -60,7 +68,7 @@ class LocalAddresses:
         )
 
     def valid_candidates(self, announced: Sequence[Candidate]) -> tuple[Candidate, ...]:
-        """The addresses that a peer has announced, without invalid addresses."""
+        """The addresses to try, of those that a peer has announced."""
         return tuple(dict.fromkeys(candidate for candidate in announced if self._may_try(candidate.endpoint)))
 
     def _may_try(self, endpoint: UdpAddress) -> bool:

@@ -1,5 +1,9 @@
 """The messages with which two peers arrange a direct path through their NATs (UDP hole punching).
 
+One end sends an ``Offer``, the other replies with an ``Answer``, and the first end sends ``Go``. Both then
+send UDP packets to each other, which is an *attempt*. A random number, ``attempt``, identifies these
+messages.
+
 Unknown versions and kinds come from newer peers, and are ignored. Sizes are bytes, numbers big-endian::
 
     every message       version 1 | kind 1 | attempt 8
@@ -46,23 +50,24 @@ class Candidate(NamedTuple):
 
 class _KeyAndAddresses(msgspec.Struct, frozen=True):
     attempt: int
-    key: bytes
+    key: bytes  # the sender's public key for this attempt
     candidates: tuple[Candidate, ...]
     version: int = UNSIGNED
     signature: bytes = b""
 
 
 class Offer(_KeyAndAddresses, frozen=True):
-    """Offers an attempt."""
+    """Proposes an attempt, with the sender's key and addresses."""
 
 
 class Answer(_KeyAndAddresses, frozen=True):
-    """Accepts an offer of the same version."""
+    """Accepts an offer, with the sender's key and addresses. It has the same version as the offer."""
 
 
 class Go(msgspec.Struct, frozen=True):
-    """Starts the attempt: the receiver sends immediately, the sender when this message should have
-    arrived."""
+    """Starts the attempt. The receiver begins to send UDP packets immediately. The sender waits until this
+    message should have arrived.
+    """
 
     attempt: int
 
@@ -114,7 +119,7 @@ def _encode_candidates(candidates: tuple[Candidate, ...]) -> bytes:
 
 
 def _decode_candidates(data: bytes) -> tuple[Candidate, ...]:
-    """The candidates after a key. Raises BadMessage."""
+    """Parse the candidates in ``data``, which begins with the public key. Raises BadMessage."""
     rows = data[KEY_SIZE:]
     if len(data) < KEY_SIZE or len(rows) % _CANDIDATE.size:
         raise BadMessage("a rendezvous message ends in the middle")

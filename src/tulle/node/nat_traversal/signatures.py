@@ -1,7 +1,8 @@
 """Signs the offers and answers of NAT traversal with the host key, and verifies peers' signatures.
 
-Without a signature, only the secret of both host keys authenticates them. Either key yields that secret, so a
-relay with a host's stolen key could pose as any other host towards it.
+Without signatures, an exchange between A and B would be authenticated only by the secret that follows from
+both host keys. Either private key is enough to compute that secret. So a relay that has stolen A's key could
+pose as B, or as any other host, towards A.
 """
 
 from msgspec.structs import replace
@@ -17,7 +18,8 @@ _CONTEXT = b"tulle rendezvous 3"
 class OfferSignatures:
     """Signs this host's messages, and verifies peers' signatures.
 
-    ``members`` None: the cluster is unauthenticated. ``offered_key``: the key in the offer that is answered.
+    ``members`` is None in an unauthenticated cluster, which uses no signatures. For an answer, pass the
+    public key of its offer as ``offered_key``. It is signed too, which ties the answer to that offer.
     """
 
     def __init__(self, me: PeerName, members: MembersChannel | None) -> None:
@@ -39,6 +41,7 @@ class OfferSignatures:
         return replace(message, signature=signature)
 
     def accepts(self, message: Offer | Answer, peer: PeerName, offered_key: bytes = b"") -> bool:
+        """Whether the peer has signed this message. An unauthenticated cluster accepts only unsigned ones."""
         if message.version != SIGNED:
             return self._members is None
         key = None if self._members is None else self._members.view.key_of(peer)

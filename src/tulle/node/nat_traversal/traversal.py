@@ -58,7 +58,10 @@ class Agreed(msgspec.Struct, frozen=True):
 
 
 class TraversalView(msgspec.Struct, frozen=True):
-    """The status of one peer. ``retry_at`` is monotonic; None if the other end decides or the path works."""
+    """The state of NAT traversal with one peer, for ``tulle status``.
+
+    ``retry_at``: the monotonic time of the next exchange; None if the other end starts it, or the path works.
+    """
 
     peer: PeerName
     path: Path
@@ -73,7 +76,7 @@ class Traversal:
 
     peer: PeerName
     is_initiator: bool  # this end makes the offers; the other end can only request them
-    credential: bytes | None = field(default=None, repr=False)  # the peer's host key, or else the password
+    credential: bytes | None = field(default=None, repr=False)  # the peer's host key, if it has one
     due: float = math.inf  # when to send the next offer, or request one
     step: RendezvousStep = RendezvousStep.NONE
     step_until: float = math.inf  # when ``step`` times out
@@ -81,8 +84,8 @@ class Traversal:
     path_until: float = math.inf  # the end of TRYING, or of LOST if the mesh does not reach the peer
     attempt: int = 0  # the random id in all messages of the current exchange
     private: bytes = field(default=b"", repr=False)  # our private key for that exchange
-    sent_at: float = -math.inf  # our last message
-    earliest_retry: float = -math.inf  # the limit for ``retry_soon``
+    sent_at: float = -math.inf  # when we last sent a message to the peer
+    earliest_retry: float = -math.inf  # ``retry_soon`` sets ``due`` no earlier than this
     offer_accepted_at: float = -math.inf
     works_since: float = math.inf  # when the path became WORKING
     agreed: Agreed | None = None
@@ -90,9 +93,9 @@ class Traversal:
     reachable: bool = True  # over the mesh
     has_pending_link: bool = False  # when the first offer was scheduled, a link existed but passed no frames
     waits_for_room: bool = False  # the limit of direct paths was reached when its turn came
-    last_frame_at: float = -math.inf
+    last_frame_at: float = -math.inf  # when frames last went to the peer, directly or over a relay
     tries: int = 0  # the number of exchanges, for the status
-    reason: str = "not tried yet"
+    reason: str = "not tried yet"  # why there is no working path, for the status
     backoff: Backoff = field(default_factory=lambda: Backoff(MAX_PAUSE))
 
     @property
@@ -103,7 +106,7 @@ class Traversal:
         self.step, self.step_until, self.agreed, self.private = RendezvousStep.NONE, math.inf, None, b""
 
     def retry_soon(self, mono: float) -> None:
-        """Send a message soon, but keep the minimum pause."""
+        """Start the next exchange as soon as the minimum pause allows, unless one is in progress."""
         if self.step is RendezvousStep.NONE:
             self.due = min(self.due, max(mono, self.earliest_retry))
 
