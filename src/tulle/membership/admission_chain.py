@@ -1,4 +1,7 @@
-"""Finds the admissions that prove to one member that another host is a member too."""
+"""Finds the admissions that prove to one member that another host is a member too.
+
+For example, if A has admitted B, and B has admitted C, these two statements prove to A that C is a member.
+"""
 
 from collections.abc import Iterable
 
@@ -6,13 +9,14 @@ from tulle.membership.statement import Statement
 
 
 def chain(admissions: Iterable[Statement], start: bytes, goal: bytes) -> list[Statement]:
-    """The shortest chain of admissions from one host to another, in order; empty if there is none.
+    """The shortest chain of admissions from ``start`` to ``goal``, in order; empty if there is none.
 
     Hosts are identified by their public keys. In an admission, the host ``signer`` admits the host ``slot``.
     """
     by_host: dict[bytes, list[Statement]] = {}
     for admission in admissions:
         by_host.setdefault(admission.signer, []).append(admission)
+    # A breadth-first search. ``reached`` has the admission by which each host was first reached.
     reached: dict[bytes, Statement | None] = {start: None}
     frontier = [start]
     for host in frontier:

@@ -20,8 +20,11 @@ class Origin(NamedTuple):
 
 
 def origins(statements: Statements, seniority: Seniority) -> dict[bytes, Origin]:
-    """Which host first admitted each host. Hosts that meet admit each other, but only the senior host's
-    admission is reported."""
+    """How each host first joined, by its key.
+
+    An admission's ``slot`` is the key of the admitted host. When two hosts first meet, each admits the other.
+    Only the admission by the senior host, which joined earlier and has the lower ``rank``, is reported.
+    """
     by_key: dict[bytes, Origin] = {}
     admissions = contents(statements, ADMISSION, Admission)
     known = {signed.slot for signed, _ in admissions}

@@ -1,8 +1,10 @@
 """Turns changes of the cluster's members and password into events and log lines, each reported once.
 
-A revocation is *overruled* if it is void because its author was revoked too. The *former members* that are
-reported omit hosts that left voluntarily and are not revoked. If this host is revoked itself, they are all
-other hosts.
+- A host was revoked: a warning.
+- A revocation is *overruled*, which means void because its author was revoked too: a warning.
+- The set of former members has changed: ``FormerMembers``. Hosts that left voluntarily are not in that set,
+  unless they are revoked. If this host is revoked itself, the set has all other hosts.
+- The password has changed: ``PasswordChanged``.
 """
 
 from tulle.membership.gatekeeper import Gatekeeper
@@ -16,17 +18,20 @@ class ChangeReporter:
 
     def __init__(self, members: Gatekeeper, store: StatementStore, name: PeerName) -> None:
         self._members, self._store, self._name = members, store, name
+        # The state at the last ``report``:
         self._former: frozenset[PeerName] = frozenset()
         self._revoked = frozenset(store.sets.revoked)
         self._overruled = frozenset(store.sets.overruled)
         self._password = members.password
         self._had_password = bool(members.given or members.changed_password)
-        """False until a host that joined with a token has received its first password, which is no change."""
+        """False while a host that joined with a token waits for its first password, whose arrival is not
+        logged as a change.
+        """
 
     def report(self) -> None:
         """Append an event or a log line to the store for each change since the last call."""
         view, password = self._store.view, self._members.password
-        revoked = view.sets.revoked
+        revoked = view.sets.revoked  # this and ``overruled`` map a host's key to the key of its revoker
         for key in sorted(revoked.keys() - self._revoked):
             who, by = self._store.label(key), self._store.label(revoked[key])
             self._store.log("warning", f"{who} was revoked by {by}")

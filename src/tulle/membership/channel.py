@@ -59,7 +59,7 @@ class MembersChannel:
 
     @property
     def has_events(self) -> bool:
-        """Whether ``collect`` has records that it has not returned yet."""
+        """Whether events wait for ``collect``. They include the records that are not saved yet."""
         return bool(self._store.events)
 
     @property
@@ -74,7 +74,10 @@ class MembersChannel:
     # -- what hosts publish ----------------------------------------------------------------------------------
 
     def publish(self, purpose: str, value: bytes) -> None:
-        """Publish a signed value of this host, such as a public key; b"" removes it."""
+        """Publish a value, such as a public key, in this host's signed description.
+
+        ``purpose`` is the name under which other hosts find it with ``published``. The value b"" removes it.
+        """
         self.description.set_value(purpose, value)
 
     def published(self, peer: PeerName, purpose: str) -> bytes | None:
@@ -105,11 +108,11 @@ class MembersChannel:
         return min(part.next_deadline() for part in parts)
 
     def collect(self, now: Instant) -> list[Event]:
-        """The events since the last call."""
+        """The events since the last call. After a change, it first updates what depends on the members."""
         store = self._store
         store.now = now
         if store.view is not self._reported or now.wall >= store.clean_at:
-            store.learn()  # when hosts have joined
+            store.learn()  # record when new hosts have joined
             if self.gatekeeper.token is not None:
                 self.gatekeeper.token.record_use()
             store.clean()  # forget obsolete statements
@@ -129,7 +132,11 @@ class MembersChannel:
         return self._store.encode_some(keys)
 
     def fingerprints(self) -> dict[Hashable, bytes]:
-        """See ``mesh.gossip.bucket_sync``. Removals stay, so the state grows with the cluster's age."""
+        """The signature of each statement, so that hosts can exchange only the statements that differ.
+
+        ``mesh.gossip.bucket_sync`` does that. It matters here because removals are never deleted, so the
+        state grows with the cluster's age.
+        """
         return {
             statement_id: statement.signature
             for statement_id, statement in self._store.statements.all.items()
@@ -140,11 +147,11 @@ class MembersChannel:
         received = decode(payload)
         self._store.now = now
         fresh = self._store.receive(received)
-        if broadcast:  # so these join tokens were just created
+        if broadcast:  # only new statements are broadcast, so these join tokens were just created
             kinds = INVITATION, EPHEMERAL_INVITATION
             made = {statement.id for statement in received if statement.kind in kinds}
             self._invitations.just_made |= made & fresh
-        if StatementId(HOST, self.own.public, b"") in fresh:
+        if StatementId(HOST, self.own.public, b"") in fresh:  # a newer description with this host's key
             self.description.replaced()
         return Merged(self._store.known(received), fresh)
 

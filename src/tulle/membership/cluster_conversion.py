@@ -1,9 +1,16 @@
 """Converts an unauthenticated cluster into an encrypted cluster (``tulle cluster encrypt``).
 
-Computes the records with which each host restarts as a member, by running a temporary ``MembersChannel``.
-That channel ignores the dialect argument ("weave"). The initiating host admits all others, and creates a
-password that only they can read. Their seniority is the order of its list, whatever they say about
-themselves.
+Each function returns the records that a host saves, and with which it then restarts as a member:
+
+- ``convert`` runs on the initiating host. It admits all other hosts, creates a password that only they can
+  read, and makes the ``Conversion`` message.
+- ``join`` runs on each host that receives this message.
+- ``follow`` runs on a host that was offline meanwhile.
+
+The order of the hosts in the message becomes their seniority, whatever they say about their own join times.
+
+The functions compute the records by running a temporary ``MembersChannel``. That channel ignores the dialect
+argument ("weave") of its gossip methods.
 """
 
 from collections.abc import Mapping, Sequence
@@ -69,7 +76,8 @@ def join(me: ThisHost, conversion: Conversion, rng: Random, now: Instant) -> lis
 def follow(me: ThisHost, known: Mapping[PeerName, bytes], rng: Random, now: Instant) -> list[Save]:
     """The state of this host if others encrypted the cluster while it was offline.
 
-    It admits the hosts whose keys it has ``known``, and receives the password from them.
+    ``known``: the hosts' keys by peer ID, as this host has stored them. It admits these hosts, and later
+    receives the password from them.
     """
     channel = MembersChannel(me, rng)
     channel.tick(now)

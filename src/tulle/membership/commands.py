@@ -29,6 +29,8 @@ NOT_PERMANENT = "this host is ephemeral and cannot change who is in the cluster;
 
 
 class MemberCommands:
+    """``host`` knows whether this host is a member, and ``name`` is this host's peer ID."""
+
     def __init__(
         self,
         host: Gatekeeper,
@@ -46,7 +48,11 @@ class MemberCommands:
         self._passwords.change(password)
 
     def revoking(self, key: bytes, since: float | None = None, owner: HostKey | None = None) -> Revoking:
-        """Prepare to revoke the host with this key, and what it did after ``since``. Raises UserError."""
+        """Compute the effects of revoking the host with this key, without publishing anything. Raises
+        UserError.
+
+        ``since``: the Unix time after which that host's actions are suspect; None: the last day.
+        """
         self.require_permanent()
         return Revoking(self._store, key, since, owner)
 
@@ -55,15 +61,17 @@ class MemberCommands:
     ) -> None:
         """Revoke the host with this key, and change the password. Raises UserError.
 
-        See ``revoking``. With the ``owner`` key, the revocation is valid regardless of other revocations.
+        See ``revoking`` for ``since``. With the ``owner`` key, the revocation is valid regardless of other
+        revocations.
         """
         revoking = self.revoking(key, since, owner)
-        if not revoking.is_allowed:
+        if not revoking.is_allowed:  # an expelled host may still revoke the junior host that expelled it
             self._must_be_member()
         if password == self._passwords.password:
             raise UserError("this password is the current one, which the revoked host knows: choose another")
         revoking.carry_out()
-        for token in self.join_tokens(self._store.now):  # a repeated revocation does not void them
+        # A new revocation voids all older join tokens, but a repeated one does not. So cancel what is left.
+        for token in self.join_tokens(self._store.now):
             self._invitations.end(token.public)
         self._passwords.change(password)
 
@@ -95,10 +103,14 @@ class MemberCommands:
         self._store.learn()
 
     def invite(self, seconds: int, now: Instant, reusable: bool = False, lease: int = 0) -> Invitation:
-        """Create a join token; with a ``lease``, for ephemeral hosts. Raises UserError on a former member."""
+        """Create a join token that is valid for ``seconds``. Raises UserError on a former member.
+
+        With a ``lease``, in seconds, the token is for ephemeral hosts.
+        """
         self._must_be_member()
         if self._store.view.password is None:
-            self._passwords.change(self._passwords.password)  # publishes it, so that the new host can get it
+            # The password has not been gossiped yet. Publish it unchanged, so that the new host can get it.
+            self._passwords.change(self._passwords.password)
         return self._invitations.invite(self._name, seconds, now, reusable, lease)
 
     def join_tokens(self, now: Instant) -> list[OpenToken]:
@@ -118,7 +130,8 @@ class MemberCommands:
     def revoke_ephemeral(self, name: PeerName) -> None:
         """Expel an ephemeral host, and cancel its join token. Raises UserError on a former member.
 
-        Its key is recorded, because a sponsor that was removed and returns still has its lease.
+        Its key is revoked instead of only ending its lease, because a sponsor that was removed could return
+        with a copy of that lease.
         """
         lease = self._store.view.ephemeral[name].lease
         self.cancel_token(lease.token)
@@ -163,6 +176,9 @@ class MemberCommands:
         return origins(self._store.statements, self._store.seniority)
 
     def _remove(self, key: bytes) -> None:
+        """Publish the ``Removal`` of a key. Removals are numbered, so that a later admission can undo this
+        one.
+        """
         store = self._store
         versions = [statement.version for statement in store.of(HOST) if statement.signer == key]
         number = times_removed(store.statements, self._store.view.sets.members, key) + 1

@@ -1,10 +1,12 @@
 """Computes the ephemeral hosts from the leases that permanent hosts have signed.
 
-An ephemeral host is never admitted: no host stores its statements or gives it the password, whatever its
-version. It belongs to the cluster only while a sponsor publishes a ``Lease`` for it. Sponsors reuse the slots
-of withdrawn leases, so a removed host leaves no tombstone.
+An ephemeral host gets no admission. So no host, of any version, stores its statements or gives it the
+password. It belongs to the cluster only while a sponsor publishes a ``Lease`` for it. Each lease is in one of
+the sponsor's numbered slots. Sponsors reuse the slots of withdrawn leases, so a removed host leaves no
+tombstone.
 
-If a sponsor is no longer present, a member *adopts* its leases: it publishes them as its own.
+If a sponsor leaves the cluster or is expelled, another member *adopts* its leases: that member publishes them
+as its own, and then an ``Adoption``, which voids the old leases.
 """
 
 from collections import Counter, defaultdict
@@ -18,25 +20,20 @@ from tulle.membership.statement_contents import CACHE_SIZE, Adoption, Host, Leas
 from tulle.mesh.peername import PeerName, format_name
 
 GRANTS_LEASES = "leases"
-"""The value that a permanent host publishes if it supports ephemeral hosts."""
+"""The name of the value that a permanent host publishes if it supports ephemeral hosts."""
 SHUTTING_DOWN = "shutting-down"
-"""The value that an ephemeral host publishes to drain itself. A drain in the settings would leave a
-tombstone.
+"""The name of the value that an ephemeral host publishes to drain itself. An ordinary drain is a setting,
+which would leave a tombstone.
 """
 
 
 class EphemeralHost(msgspec.Struct, frozen=True):
-    """An ephemeral host, as the statements of its sponsors describe it.
+    """An ephemeral host, as the statements of its sponsors describe it."""
 
-    ``description``: what the host has signed about itself, such as its name and published values. ``lease``
-    merges the leases of all ``sponsors``. ``lease.ended``: there is any reason to expel the host.
-    ``is_final``: every sponsor that is a member has published that end.
-    """
-
-    lease: Lease
-    description: Host | None
-    sponsors: frozenset[bytes]
-    is_final: bool
+    lease: Lease  # merged from all sponsors; ``ended`` is set if there is any reason to expel the host
+    description: Host | None  # what the host has signed about itself, such as its name and published values
+    sponsors: frozenset[bytes]  # their host keys
+    is_final: bool  # every sponsor that is a member has published that the lease has ended
 
     @property
     def nickname(self) -> str:
@@ -59,8 +56,12 @@ class EphemeralHost(msgspec.Struct, frozen=True):
 def compute_ephemeral_hosts(
     statements: Statements, members: Set[bytes], present: Set[bytes], permanent: Container[PeerName]
 ) -> dict[PeerName, EphemeralHost]:
-    """The ephemeral hosts by peer ID. ``permanent``: the peer IDs of permanent hosts, for which leases are
-    ignored. The leases of a former member stay valid until a member has adopted them.
+    """The ephemeral hosts by peer ID.
+
+    ``members``: the keys that are not expelled. ``present``: the members that have not left or been removed.
+    The leases of a sponsor that is not present stay valid until a member has adopted them.
+
+    ``permanent``: the peer IDs of permanent hosts. Leases for these IDs are ignored.
     """
     if not statements.of(LEASE):
         return {}
@@ -80,14 +81,15 @@ def compute_ephemeral_hosts(
 def awaiting_adoption(statements: Statements, present: Set[bytes]) -> dict[bytes, Adoption]:
     """The former members whose leases no member has adopted yet, each with the ``Adoption`` to publish.
 
-    An ``Adoption`` holds the sum of the leases' versions, so a lease that arrives late needs a new one.
+    An ``Adoption`` holds the sum of the versions of the former member's leases. If another of these leases
+    arrives late, the sum changes, and a new adoption is needed.
     """
     versions = Counter[bytes]()
     for statement in statements.of(LEASE):
         if statement.signer not in present:
             versions[statement.signer] += statement.version
     needed = {sponsor: Adoption(total % (1 << 62)) for sponsor, total in versions.items()}
-    # An adoption stays valid after its signer has left. A false one can only end leases.
+    # An adoption applies even after its signer has left. A false adoption can do no more than end leases.
     adopted = {(statement.slot, read(statement, Adoption)) for statement in statements.of(ADOPTION)}
     return dict(needed.items() - adopted)
 
@@ -110,7 +112,8 @@ def order_of(description: Statement | None) -> tuple[int, bytes]:
 def _merged(signed: Sequence[tuple[bytes, Lease]], members: Set[bytes], revoked: Set[bytes]) -> EphemeralHost:
     """Combine the (sponsor, lease) pairs for one peer ID. ``revoked``: revoked join tokens and host keys.
 
-    The lease also ends if only revoked hosts vouch for the host, or if two hosts have this peer ID.
+    The result has ended if any lease has ended or is revoked, if no sponsor is a member any more, or if the
+    leases have different keys, which means that two hosts use this peer ID.
     """
     of_members = [lease for sponsor, lease in signed if sponsor in members]
     leases = of_members or [lease for _, lease in signed]

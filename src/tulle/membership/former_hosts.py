@@ -1,7 +1,11 @@
-"""Finds the removed hosts whose statements can be forgotten, except for the removal itself.
+"""Finds the removed hosts whose statements can be forgotten, so that the gossiped state stays small. Only the
+removal itself is kept. ``StatementStore.clean`` uses these functions.
 
-Each host finds the members by following admissions from itself. So a removed host's admissions can be dropped
-unless they are what connects the remaining hosts, as the first host's admissions often do.
+Each host finds the members by following chains of admissions from itself. For example, if A has admitted B
+and C, then B knows C only through A. So A's admissions must be kept even after A is removed: A is a
+*connector*. The first host of a cluster often is one.
+
+In an admission or a removal, the host ``signer`` admits or removes the host ``slot``.
 """
 
 from collections import deque
@@ -12,12 +16,17 @@ from tulle.membership.statement import ADMISSION, HOST, INVITATION, REMOVAL, Sta
 from tulle.membership.statement_contents import Removal
 
 DAY = 86_400.0
-"""Seconds. What a host did on the day before it was revoked is suspect, so others can still undo it."""
+"""Seconds. What a host did on the day before its revocation is suspect, and can still be undone. So a removed
+host is not forgotten for this time.
+"""
 
 
 def removed_hosts(statements: Statements, gone: Iterable[bytes]) -> set[bytes]:
-    """The ``gone`` hosts that have a removal and published nothing that must be kept, such as a password."""
-    # Removals without a number are left out: see ``Removal``.
+    """The ``gone`` hosts that have a removal, and have signed nothing that must be kept, such as a password.
+
+    ``gone``: the members that have left or were removed.
+    """
+    # Removals without a number are left out, because they depend on the host's description; see ``Removal``.
     removed = {signed.slot for signed, content in contents(statements, REMOVAL, Removal) if content.number}
     candidates = removed.intersection(gone)
     if not candidates:
@@ -31,8 +40,7 @@ def removed_hosts(statements: Statements, gone: Iterable[bytes]) -> set[bytes]:
 
 
 def without_connectors(statements: Statements, removed: Set[bytes], present: Set[bytes]) -> set[bytes]:
-    """The ``removed`` hosts, except for those needed to connect the remaining hosts by chains of
-    admissions."""
+    """The ``removed`` hosts, except for the connectors between the ``present`` members."""
     if not present:
         return set()
     admitted: dict[bytes, list[bytes]] = {}
@@ -43,13 +51,15 @@ def without_connectors(statements: Statements, removed: Set[bytes], present: Set
         admitted.setdefault(statement_id.signer, []).append(statement_id.slot)
         admitted_by.setdefault(statement_id.slot, []).append(statement_id.signer)
     root = min(present)  # the same on all hosts, so that they keep the same statements
+    # Chains are needed in both directions: from the root to each host, and from each host to the root.
     return set(removed) - _connectors(root, admitted, removed) - _connectors(root, admitted_by, removed)
 
 
 def with_one_partner(statements: Statements, removed: Set[bytes]) -> set[bytes]:
     """The ``removed`` hosts that have admitted, or were admitted by, only one host.
 
-    Such a host connects no others, so it is the safe choice if forgetting more would change the members.
+    Such a host is at the end of a chain, and connects no other hosts. The store forgets only these hosts if
+    forgetting all of ``without_connectors`` would change the members.
     """
     partners: dict[bytes, set[bytes]] = {host: set() for host in removed}
     for statement in statements.of(ADMISSION):
@@ -61,7 +71,7 @@ def with_one_partner(statements: Statements, removed: Set[bytes]) -> set[bytes]:
 
 
 def ids_of(statements: Statements, hosts: Set[bytes]) -> set[StatementId]:
-    """What is dropped when these hosts are forgotten: their statements, and their admissions."""
+    """The statements to drop when these hosts are forgotten: all that they signed, and their admissions."""
     return {
         statement_id
         for statement_id in statements.all
@@ -70,8 +80,9 @@ def ids_of(statements: Statements, hosts: Set[bytes]) -> set[StatementId]:
 
 
 def _connectors(root: bytes, edges: Mapping[bytes, list[bytes]], removed: Set[bytes]) -> set[bytes]:
-    """The removed hosts on the paths from ``root`` to all remaining hosts. The search visits removed hosts
-    last, so the paths avoid them if they can.
+    """The removed hosts on the paths from ``root`` to all remaining hosts.
+
+    The search visits removed hosts last, so the paths avoid them if they can.
     """
     came_from = {root: root}
     waiting = deque([root])

@@ -1,16 +1,21 @@
 """Decides which hosts may connect, admits new hosts, and proves that this host is a member.
 
-*Evidence* is the statements with which a host proves its membership in a handshake, before any gossip. A
-statement's ``slot`` is its subject, such as the revoked key.
-An ``invitation`` is a join token, or the token's public key. In the ``view``, ``known`` keys were admitted
-at some time; the ``members`` among them are not expelled; the ``present`` members have not left either.
-
 A handshake uses the gatekeeper in this order:
 
-1. The ends exchange their ``evidence`` (``receive_evidence``), so both know the latest admissions.
+1. The ends exchange *evidence*: the statements that prove their membership, which the other end may not have
+   received by gossip yet (``evidence``, ``receive_evidence``).
 2. ``refuses`` rejects revoked keys, and peer IDs that belong to other keys.
 3. If ``is_member`` is false, the peer must prove a join token (``invited_by``) or the password.
-4. ``admit`` then publishes its admission. After later changes, ``may_stay`` tells whether to disconnect it.
+4. ``admit`` then publishes the peer's admission.
+
+When the members change later, ``may_stay`` tells whether a connection can stay open.
+
+Terms in the code:
+
+- An ``invitation`` is a join token, or the token's public key.
+- A statement's ``slot`` is its subject, such as the revoked key.
+- The ``view`` has three sets of keys. ``known`` keys were admitted at some time. ``members`` are the known
+  keys that are not expelled. ``present`` members have not left or been removed either.
 """
 
 from collections.abc import Collection, Iterable
@@ -42,26 +47,22 @@ MAX_EVIDENCE = 24 * 1024
 
 
 class ThisHost(msgspec.Struct, frozen=True):
-    """``password``: the password given at launch; None: the host joined with a join token.
-
-    ``joins``: it was launched to connect to others, which were there before.
-    ``kubernetes``: it is a Kubernetes node, where remedies differ.
-    """
+    """This host's identity, and the credentials with which it was launched."""
 
     key: HostKey
     name: PeerName
     nickname: str
-    password: bytes | None
+    password: bytes | None  # None: the host joined with a join token
     invitation: Invitation | None = None
-    joins: bool = False
-    kubernetes: bool = False
+    joins: bool = False  # it was launched to connect to other hosts, which were there before
+    kubernetes: bool = False  # it is a Kubernetes node, so messages give other remedies
 
     @property
     def is_ephemeral(self) -> bool:
         return self.invitation is not None and self.invitation.is_ephemeral
 
 
-def _old_password(me: ThisHost) -> str:
+def _ignored_password_text(me: ThisHost) -> str:
     move = "" if me.kubernetes else ". To move this host to another cluster, run `tulle cluster leave` first"
     return (
         "the password that this host was launched with is not the current one and is ignored: the host is"
@@ -71,6 +72,7 @@ def _old_password(me: ThisHost) -> str:
 
 
 def _readmit(me: ThisHost) -> str:
+    """The advice on how to admit a revoked host again."""
     if me.kubernetes:
         return f"to admit a node again, {RESET_NODE}"
     return (
@@ -93,10 +95,12 @@ class Gatekeeper:
         self._me, self.own, self.is_ephemeral = me, me.key, me.is_ephemeral
         self._store, self._passwords, self._invitations = store, passwords, invitations
         self.admissions = 0
-        """How often another host has taken this host for a new one, and accepted its join token."""
+        """How often a member has accepted this host's join token because it did not know this host."""
         self.sponsor = Sponsor(store)  # signs the leases of ephemeral hosts
         self._damaged_revocations = set(stored_revocations(saved)) - store.statements.all.keys()
-        """The IDs of stored revocations that cannot be read. They apply until gossip restores them."""
+        """The IDs of stored revocations that cannot be read. Their targets are refused until gossip restores
+        the revocations.
+        """
         self.description = OwnDescription(store, me.name, me.nickname, self.is_ephemeral)
         self.token: OwnToken | None = None
         if (token := me.invitation) is not None:
@@ -104,7 +108,7 @@ class Gatekeeper:
             if token.key not in self.view.sets.known and not self.token.is_creator_forgotten:
                 self.admit(token.inviter, token.key)  # so that this host accepts the token's creator
         if me.password is not None and self.view.password is not None and me.password != self.password:
-            self._store.log("info", _old_password(me))
+            self._store.log("info", _ignored_password_text(me))
 
     @property
     def view(self) -> View:
@@ -131,9 +135,9 @@ class Gatekeeper:
 
     @property
     def has_joined(self) -> bool:
-        """Whether this host was not invited, or has heard of the inviting host since.
+        """False while an invited host has not yet heard from the cluster of its join token's creator.
 
-        Before that, it may know the password of an earlier cluster.
+        Until then, the password that this host knows may belong to an earlier cluster.
         """
         return self.token is None or self.token.has_met_creator
 
@@ -205,7 +209,9 @@ class Gatekeeper:
         if self.is_member(name, key) or key in view.present:
             return True
         if not self.is_ephemeral and self.own.public not in view.present:
-            return True  # this host's admissions are void, and only gossip can tell it that it is back
+            # This host is not a member itself, so its admission of the peer is void. It keeps the connection,
+            # because only gossip can tell it that it was admitted again.
+            return True
         is_leaving = key in view.descriptions and view.descriptions[key].gone
         return is_leaving and key in view.sets.members  # it still hands over its addresses
 
@@ -228,7 +234,8 @@ class Gatekeeper:
         invitation = self._me.invitation
         if self.is_ephemeral:
             return None if self.description.has_left else invitation
-        if self.is_revoked(self.own.public):  # others would report the used token instead of the revocation
+        # With its token, a revoked host would be told that the token is used up, instead of the real reason.
+        if self.is_revoked(self.own.public):
             return None
         if self.token is None or (self.changed_password and self.token.is_used):
             return None
@@ -250,9 +257,9 @@ class Gatekeeper:
         inviter, lease = self._invitations.terms(invitation, key) if invitation else (b"", 0)
         if self.is_ephemeral:
             raise BadMessage("an ephemeral host admits nobody; connect to a permanent host")
-        if invitation and not inviter:  # it has ended during the handshake
+        if invitation and not inviter:  # the token has become invalid during the handshake
             raise BadMessage(NOT_INVITED)
-        if not lease:  # its length in seconds; only tokens for ephemeral hosts have one
+        if not lease:  # the lease's length in seconds; 0 unless the token is for ephemeral hosts
             self._admit_permanent(name, key, invitation, inviter)
         elif reason := self.problem or self.refuses(name, key) or self.sponsor.refusal(name, key):
             raise BadMessage(reason)
@@ -265,19 +272,22 @@ class Gatekeeper:
         store, sets = self._store, self.view.sets
         removed = times_removed(store.statements, sets.members, key)
         wall = int(store.now.wall)
-        # An admission lists the revocations that its signer knew. Otherwise they make it void.
+        # An admission is valid after a revocation only if it shows that its signer knew of that revocation.
         if self.own.public in self.view.present:
             after, knew = marks(sets.revoked), sets.knew  # the revoked hosts, and the revocations' ids
             share = b"" if self.is_revoked(key) else self._passwords.share_for(key)  # the encrypted password
         else:
-            # This host may accept an old password, so the admission must stay void if it is a member again.
+            # This host is not a member, and may have accepted an outdated password. Without these fields, the
+            # admission stays void even if this host becomes a member again.
             after = knew = share = b""
         admission = Admission(int(name), after, invitation, knew, wall, removed, inviter, share)
         store.make_statement(ADMISSION, key, write(admission), version=wall)
 
     def evidence(self, key: bytes) -> bytes:
-        """The chain of admissions from the host with this key to this host, and the revocations that fit.
-        b"" for unknown and revoked hosts.
+        """The statements that prove to the host with this key that this host is a member.
+
+        They are the chain of admissions from that host to this host, and as many revocations as fit into
+        ``MAX_EVIDENCE``. Unknown and revoked hosts get b"".
         """
         leases = (host.lease for host in self.view.ephemeral.values() if not host.lease.ended)
         # An ephemeral host trusts only the creator of its join token, so its chain begins there.
@@ -295,14 +305,16 @@ class Gatekeeper:
     def receive_evidence(self, statements: bytes, sender: bytes) -> None:
         """Store the ``evidence`` of the host with the key ``sender``; may be empty. Raises BadMessage.
 
-        The sender is not authenticated yet, so only admissions by members are accepted. Revocations are
-        accepted only if they make the sender a member again, by revoking the host that had revoked it. If
-        they would also expel this host, it accepts them only if it was launched to rejoin that cluster.
+        The sender is not authenticated yet, so little is accepted:
 
-        Anybody can send evidence, so the first forged statement ends the work, and is not logged.
+        - Admissions, only if a member has signed them.
+        - Revocations, only if they make the sender a member again, by revoking the host that had revoked it.
+          If they would also expel this host, this host must have been launched to rejoin the cluster.
+
+        An attacker can send evidence too. So the first forged statement ends the work, and is not logged.
         """
         received = decode(statements) if statements else []
-        for statement in self._news(received, ADMISSION):
+        for statement in self._new_statements(received, ADMISSION):
             if statement.signer in self.view.present:
                 if not statement.is_genuine():
                     return
@@ -327,16 +339,17 @@ class Gatekeeper:
             self._store.receive(revocations)
 
     def _revocations_by_known_keys(self, received: Iterable[Statement]) -> list[Statement]:
-        """The new revocations between known keys, up to the first forged one.
+        """The new revocations whose signer and target are both known keys, up to the first forged revocation.
 
-        The store would keep the others until their signer is admitted, so any sender could fill it.
+        The store would hold a revocation by an unknown key until that key is admitted, so any sender could
+        fill it.
         """
         known = {self._store.seniority.owner, self.own.public, *self.view.sets.known}
-        news = self._news(received, REVOCATION)
+        news = self._new_statements(received, REVOCATION)
         relevant = (statement for statement in news if {statement.signer, statement.slot} <= known)
         return list(takewhile(Statement.is_genuine, relevant))
 
-    def _news(self, received: Iterable[Statement], kind: int) -> list[Statement]:
+    def _new_statements(self, received: Iterable[Statement], kind: int) -> list[Statement]:
         """The statements of this kind that the store lacks, at most one for each ID."""
         by_id = {statement.id: statement for statement in received if statement.kind == kind}
         return list(filter(self._store.statements.is_newer, by_id.values()))
@@ -352,8 +365,13 @@ class Gatekeeper:
 
     @property
     def _appeal(self) -> str:
-        """Advice for the operator if this host was revoked only by hosts that joined later; "" otherwise."""
+        """Advice on how to undo the expulsion of this host, if only hosts that joined later expelled it; else
+        "".
+
+        The senior host wins such a dispute by revoking the junior host.
+        """
         own, rank = self.own.public, self._store.seniority.rank
+        # Each valid revocation lists the hosts that stay trusted, by their marks: the start of their keys.
         in_force = self.view.sets.in_force.items()
         expellers = [revocation.by for revocation, trusted in in_force if mark(own) not in trusted]
         first = min(expellers, key=rank, default=own)

@@ -78,6 +78,7 @@ def fingerprint(public: bytes) -> str:
 
 
 def _bound(context: bytes, message: bytes) -> bytes:
+    """The bytes that are signed: the context with its length, then the message."""
     if len(context) > 255:
         raise ValueError("the context of a signature has 255 bytes at most")
     return bytes((len(context),)) + context + message

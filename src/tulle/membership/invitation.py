@@ -1,7 +1,10 @@
 """The join token that a new host receives: the peer ID and key of the inviting host, and a secret.
 
-The secret is the seed of a key pair. Other hosts receive only the public key, so they cannot use the join
-token.
+The code calls a join token an *invitation*. Its text is "tulle1", followed by those three fields and a
+checksum in Base64.
+
+A key pair is derived from the secret (``Invitation.proof``). The members gossip only its public key, so they
+can verify the join token, but cannot use it themselves.
 """
 
 from base64 import b64decode, urlsafe_b64encode
@@ -40,7 +43,8 @@ _SIZE = _NAME_SIZE + _KEY_SIZE + SECRET_SIZE + _CHECK_SIZE
 class Invitation:
     """A parsed join token.
 
-    ``inviter`` and ``key`` are the peer ID and host key of the inviting host, which authenticate the cluster.
+    ``inviter`` and ``key`` are the peer ID and host key of the inviting host. With them, the new host
+    verifies that it has reached the right cluster.
     """
 
     inviter: PeerName
@@ -63,7 +67,7 @@ class Invitation:
     def token(self) -> str:
         """The join token as text."""
         data = name_bytes(self.inviter) + self.key + self.secret + self._suffix
-        return _PREFIX + urlsafe_b64encode(data + _check(data)).decode()
+        return _PREFIX + urlsafe_b64encode(data + _checksum(data)).decode()
 
 
 def bare_token(text: str) -> str:
@@ -87,7 +91,7 @@ def parse_invitation(text: str) -> Invitation:
     name = PeerName(int.from_bytes(data[:_NAME_SIZE], "big"))
     suffix = data[_SIZE - _CHECK_SIZE : -_CHECK_SIZE]
     is_complete = len(data) >= _SIZE and suffix in (b"", _EPHEMERAL)
-    if not is_complete or _check(data[:-_CHECK_SIZE]) != data[-_CHECK_SIZE:] or name == UNKNOWN_PEER:
+    if not is_complete or _checksum(data[:-_CHECK_SIZE]) != data[-_CHECK_SIZE:] or name == UNKNOWN_PEER:
         raise UserError(
             "this is not a complete join token: run the whole line that `tulle host invite` printed, or"
             " that command again"
@@ -97,9 +101,9 @@ def parse_invitation(text: str) -> Invitation:
 
 
 def token_id(public: bytes) -> str:
-    """What identifies the join token with this public key for users. It is no secret."""
+    """The short ID by which users refer to the join token with this public key. It is not secret."""
     return public[:_ID_SIZE].hex()
 
 
-def _check(data: bytes) -> bytes:
+def _checksum(data: bytes) -> bytes:
     return sha256(data).digest()[:_CHECK_SIZE]

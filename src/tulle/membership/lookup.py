@@ -1,4 +1,4 @@
-"""Finds hosts by host name, peer ID or fingerprint."""
+"""Finds the host that a user means by a host name, peer ID or key fingerprint, in the membership ``View``."""
 
 from tulle.errors import UserError
 from tulle.membership.host_key import fingerprint
@@ -7,7 +7,10 @@ from tulle.mesh.peername import PeerName, called, format_name
 
 
 def find_host(view: View, text: str) -> bytes:
-    """The key of the host with this host name, peer ID or fingerprint; members first. Raises UserError."""
+    """The key of the permanent host with this host name, peer ID or fingerprint. Raises UserError.
+
+    Current members take precedence over former members.
+    """
     if not text.strip():
         raise UserError("name a host; `tulle status members` lists them")
     for keys in (view.present, view.hosts.keys() - view.present):
@@ -26,12 +29,14 @@ def find_host(view: View, text: str) -> bytes:
 
 def find_ephemeral(view: View, text: str) -> PeerName | None:
     """The ephemeral host with this host name, peer ID or fingerprint, if any. Raises UserError."""
-    if text.lower() in map(fingerprint, view.hosts):  # a sponsor can put any key into a lease
+    # A permanent host's fingerprint never means an ephemeral host: a sponsor can put any key into a lease.
+    if text.lower() in map(fingerprint, view.hosts):
         return None
     names = {
         name: (host.nickname, format_name(name), fingerprint(host.lease.key))
         for name, host in view.ephemeral.items()
     }
+    # Permanent hosts are matched too, so that a name that both kinds of hosts have is reported as ambiguous.
     matches = called(text, names | {name: _names(view, key) for name, key in view.keys.items()})
     if view.ephemeral.keys().isdisjoint(matches):
         return None
@@ -42,7 +47,7 @@ def find_ephemeral(view: View, text: str) -> PeerName | None:
 
 
 def shown_name(view: View, key: bytes) -> str:
-    """The host name, with the peer ID if a member with another peer ID has that name too."""
+    """A host's name for users. Its peer ID is added if another member has the same host name."""
     host = view.hosts[key]
     if not host.nickname:
         return format_name(host.name)

@@ -1,15 +1,18 @@
 """Computes the members of the cluster, their names and the password from all statements.
 
-Members are the hosts that members have admitted, except hosts that were revoked or removed since. All hosts
-compute the same result from the same statements, in whatever order these arrive. ``revocations`` decides
-which revocations are valid.
+All hosts compute the same result from the same statements, in whatever order these arrive. The computation
+narrows down three sets of host keys:
 
-A revocation lists the hosts that stay trusted, by their *marks*: the start of their keys. Any other host
-is excluded, unless it is admitted again by a host that knew of the revocation. A statement's ``knew`` lists
-the revocations that its signer knew, and its ``slot`` is the key that it is about.
+1. ``known``: the keys that a chain of admissions reaches from this host (``compute_members``).
+2. ``members``: the known keys that are neither revoked nor excluded. The module ``revocations`` decides which
+   revocations are valid.
+3. ``present``: the members that have neither left nor been removed (``compute_view``).
 
-Each set of keys contains the next: ``known`` (admitted at some time), ``members`` (neither revoked nor
-excluded), ``present`` (has neither left nor been removed).
+A revocation lists the hosts that stay trusted, by their *marks*: the start of their keys. Any other host is
+*excluded*, unless it is admitted again by a host that knew of the revocation.
+
+A statement's ``knew`` lists the revocations that its signer knew of, and its ``slot`` is the key that it is
+about.
 """
 
 from collections.abc import Iterable, Mapping, Sequence, Set
@@ -53,20 +56,23 @@ class MemberSets(NamedTuple):
     known: frozenset[bytes]  # all keys that a chain of admissions reaches from this host
     members: frozenset[bytes]  # the known keys that are neither revoked nor excluded
     revoked: Mapping[bytes, bytes]
-    """Each revoked host, and its revoker."""
+    """The key of each revoked host, and the key of its revoker."""
     overruled: Mapping[bytes, bytes]
-    """Each member whose revocation is void, and its revoker."""
+    """The key of each member whose revocation is void, and the key of that revocation's author."""
     in_force: Mapping[Revoked, Marks]
     """The valid revocations, each with the marks of the hosts that are trusted after it."""
     confirmed: frozenset[Revoked]
-    """Void revocations whose targets stay revoked, because the host that voided them has upheld them."""
+    """Void revocations whose targets stay revoked. For example, B revokes C, and A then revokes B. That voids
+    B's revocation, but C stays revoked if A has listed that revocation in its ``knew``.
+    """
 
     @property
     def knew(self) -> bytes:
         """The ``knew`` field for a statement that is made in this state.
 
-        It includes the confirmed revocations. A member that was offline may still take these for valid, and
-        they become valid again if the host that voided them loses a dispute.
+        It lists the ``confirmed`` revocations too, although they are void, for two reasons. A member that was
+        offline may still take them for valid. And they become valid again if the revocation that voided them
+        is voided in turn.
         """
         return revocation_ids(self.standing)
 
@@ -76,11 +82,14 @@ class MemberSets(NamedTuple):
         return self.confirmed.union(self.in_force)
 
     def includes(self, knew: Set[bytes]) -> bool:
-        """Whether all revocations that the author of a statement knew are in effect here."""
+        """Whether all revocations in a statement's ``knew`` are in effect here.
+
+        Old statements list the marks of the revoked hosts instead of the revocations' ids.
+        """
         return knew <= {*(revocation.id for revocation in self.standing), *map(mark, self.revoked)}
 
     def is_informed(self, knew: Set[bytes]) -> bool:
-        """Whether the author of a statement knew of all valid revocations."""
+        """Whether a statement's ``knew`` has all valid revocations, by their id or their target's mark."""
         return all(revocation.id in knew or mark(revocation.key) in knew for revocation in self.in_force)
 
 
@@ -93,7 +102,7 @@ class KnownHost(msgspec.Struct, frozen=True):
 
 
 class CurrentPassword(NamedTuple):
-    generation: int
+    generation: int  # increases with each change of the password
     content: Password
 
 
@@ -105,13 +114,16 @@ class View(msgspec.Struct, frozen=True):
     descriptions: Mapping[bytes, Host]  # what each host has published about itself
     present: Set[bytes]  # the members that have not left, and were not removed
     keys: Mapping[PeerName, bytes]
-    """The key of the present member with each peer ID; of several, the senior key."""
+    """The key of the present member with each peer ID. If several keys claim one ID, the senior key has it.
+    """
     password: CurrentPassword | None
-    """None if it was never changed, or if revoked hosts know every published password."""
+    """The gossiped password; None if none was ever published, or if revoked hosts know all that were."""
     changes: bytes
-    """A digest of the revocations and the password; b"" if there are none."""
+    """A digest of the revocations and the password; b"" if there are none. Each host publishes its own
+    digest, which shows whether it has received them (``outdated``).
+    """
     ephemeral: Mapping[PeerName, EphemeralHost]
-    """These hosts are in no other field, so they have none of the rights of a member."""
+    """The ephemeral hosts. They appear in no other field, so they have none of the rights of a member."""
 
     def key_of(self, name: PeerName) -> bytes | None:
         """The key of the permanent or ephemeral host with this peer ID."""
@@ -168,10 +180,11 @@ def compute_members(
         for made in map(revocation_of, statements.of(REVOCATION))
         if made.by in authors and made.key in known and made.key != made.by and made not in ignored
     ]
-    # ``considered`` limits their number, ``valid`` survive the disputes, ``confirmed`` are void but upheld.
+    # Limit the number of revocations, decide which are valid, and find the void ones that are upheld.
     revocations = considered((made for made in signed if made.is_readable), seniority.rank)
     valid = valid_revocations(revocations, admitted, seniority.rank, seniority.owner)
     confirmed = confirmed_revocations(signed, valid)
+    # If a host was revoked several times, the first valid revocation names its revoker.
     revoked = {revocation.key: revocation.by for revocation in (*confirmed, *reversed(valid))}
     unrevoked = known - revoked.keys()
     members = {key for key in unrevoked if all(mark(key) in trusted for trusted in valid.values())}
@@ -190,6 +203,7 @@ def compute_members(
 
 
 def compute_view(sets: MemberSets, statements: Statements, seniority: Seniority) -> View:
+    """Add to the ``sets`` what else follows from the statements: names, removals, password and leases."""
     described = contents(statements, HOST, Host)
     descriptions = {statement.signer: host for statement, host in described}
     admissions = contents(statements, ADMISSION, Admission)
@@ -261,7 +275,8 @@ def _gone(
 ) -> set[bytes]:
     """The hosts that have left or were removed, and were not admitted again."""
     description_versions = {signed.signer: signed.version for signed, _ in described}
-    undone_removals: dict[bytes, int] = {}  # a host's removals are numbered; the last that admissions undo
+    # A host's removals are numbered. An admission undoes them up to the number in its field ``removals``.
+    undone_removals: dict[bytes, int] = {}
     for statement, admission in admissions:
         if admission.removals and statement.signer in members:
             undone_removals[statement.slot] = max(undone_removals.get(statement.slot, 0), admission.removals)
@@ -277,7 +292,10 @@ def _gone(
 
 
 def _password_in_force(statements: Statements, sets: MemberSets) -> CurrentPassword | None:
-    """The latest password of a member that no revoked host can read."""
+    """The latest password that a member has published while it knew of all valid revocations.
+
+    No revoked host can read such a password.
+    """
     fit = [
         CurrentPassword(statement.version, content)
         for statement, content in contents(statements, PASSWORD, Password)

@@ -1,16 +1,19 @@
-"""The join tokens that this host accepts.
+"""Tracks the join tokens (*invitations*) that this host accepts, and creates and cancels tokens.
 
-All members receive a join token, so any of them can admit the invited host. The inviting host signs its
-expiry time, and withdraws it then, so that a host with a wrong clock cannot accept it again. Any member can
-cancel it, and the member that admits a host publishes that it was used.
+A token is gossiped as an ``Offer``, a statement with the token's public key. So any member can admit the
+invited host. A token with a ``lease`` is for ephemeral hosts. Each host has a fixed number of slots for its
+offers, and withdraws an offer by publishing an empty statement in its slot.
 
-A token is gossiped as an ``Offer``, a statement with the token's public key. Each host has a fixed number of
-slots for its offers, and withdraws one by publishing an empty statement in its slot. A token with a lease is
-for ephemeral hosts.
+A token stops working in one of these ways:
 
-Clocks may differ, so each host times a token itself: ``update`` stores when the offer arrived, and counts its
-lifetime from then. An offer that arrives late, for example after an outage, ends at most ``TOLERANCE`` after
-the expiry time that its creator has signed.
+- It expires. Its creator then withdraws the offer, so that a host with a wrong clock cannot accept it again.
+- Any member cancels it.
+- It is used, and is not reusable. The member that admits the host publishes that.
+- Its creator stops being a member, or any host is revoked.
+
+Clocks may differ, so each host times a token itself: ``update`` stores when the offer arrived, and counts the
+token's lifetime from then. An offer can arrive late, for example after an outage. It then expires at most
+``TOLERANCE`` after the expiry time that its creator has signed.
 """
 
 import math
@@ -69,7 +72,8 @@ class OpenInvitations:
         self._received_at = dict(restored_received(records))
         """When each token's lifetime began here, by the wall clock."""
         self._expires_at: Mapping[bytes, float] = {}
-        """When each expires, by the monotonic clock. Expired tokens stay as long as their statements."""
+        """When each token expires, by the monotonic clock. Expired tokens stay as long as their statements.
+        """
         self._now = -math.inf
         self.just_made: set[StatementId] = set()
         """Join tokens that arrived right after they were created. Their lifetime starts now, whatever the
@@ -88,7 +92,8 @@ class OpenInvitations:
         # The offer lists the revocations that this host knows, so that a later revocation voids the token.
         sets, end = store.view.sets, int(now.wall) + seconds
         offer = Offer(invitation.proof.public, seconds, marks(sets.revoked), sets.knew, end, reusable, lease)
-        # The time as the version: after a restore, a counter would lose against this host's earlier tokens.
+        # The version is the time. After a restore from a backup, a counter would be lower than the versions
+        # that this host has already used for the slot.
         store.make_statement(kind, slot, write(offer), version=int(now.wall))
         self.just_made.add(StatementId(kind, store.own.public, slot))
         self.update(now)
@@ -116,7 +121,10 @@ class OpenInvitations:
         return sorted(tokens, key=lambda token: token.seconds_left)
 
     def terms(self, invitation: bytes, key: bytes) -> tuple[bytes, int]:
-        """The creator and the lease of a token, by its public key; no creator unless it admits ``key``."""
+        """The creator's host key and the lease in seconds, for the token with the public key ``invitation``.
+
+        Returns (b"", 0) unless the token admits the host with this ``key``.
+        """
         valid = self._valid(self._now, key)
         return next(
             ((signed.signer, offer.lease) for signed, offer in valid if offer.public == invitation), (b"", 0)
@@ -153,7 +161,11 @@ class OpenInvitations:
         ]
 
     def _has_expired(self, offer: Offer, mono: float) -> bool:
-        """By either clock: the wall clock may have been behind when the remaining time was computed."""
+        """Whether a token has expired by the monotonic clock or by the wall clock.
+
+        The wall clock is checked too, because it may have been behind when the monotonic deadline was
+        computed from it.
+        """
         wall_end = max(self._received_at[offer.public] + offer.seconds, offer.end)
         return self._expires_at[offer.public] <= mono or wall_end <= self._store.now.wall
 
@@ -168,7 +180,8 @@ class OpenInvitations:
         ends = {}
         for public, (statement_id, offer) in offers.items():
             if public not in self._received_at:
-                # A stored token may have no ``end``.
+                # An offer that is not brand-new is dated back, so that it expires ``TOLERANCE`` after its
+                # signed ``end`` at the latest. A stored offer may have no ``end``.
                 may_be_old = offer.end and statement_id not in self.just_made
                 begun = min(now.wall, offer.end + TOLERANCE - offer.seconds) if may_be_old else now.wall
                 self._received_at[public] = max(begun, 0.0)
@@ -206,8 +219,11 @@ class OpenInvitations:
         return {end.public for _, end in self._by_members(TOKEN_END, TokenEnd) if not end.used_by}
 
     def _by_members[T: msgspec.Struct](self, kind: int, content: type[T]) -> list[tuple[Statement, T]]:
-        """The statements of this kind that members have signed. Leaving out a revoked host's statements
-        reopens no token, because its revocation has voided all older tokens."""
+        """The statements of this kind that members have signed, with their contents.
+
+        Ignoring a revoked host's statements makes no used or cancelled token valid again, because the
+        revocation has voided all older tokens.
+        """
         members = self._store.sets.members
         return [pair for pair in contents(self._store.statements, kind, content) if pair[0].signer in members]
 

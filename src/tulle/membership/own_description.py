@@ -1,4 +1,9 @@
-"""Keeps this host's signed description current: its name, its published values, and whether it has left."""
+"""Keeps this host's *description* current: the signed statement with its name, its published values, and
+whether it has left.
+
+A change is not published immediately. ``next_deadline`` compares the current description with the published
+one, and ``tick`` publishes it at a limited rate.
+"""
 
 import math
 
@@ -8,12 +13,13 @@ from tulle.membership.statement_store import StatementStore
 from tulle.mesh.peername import PeerName
 
 MIN_INTERVAL, MAX_INTERVAL = 0.2, 60.0
-"""Minimum and maximum seconds between two descriptions. The interval grows while another host uses the same
-key, because each replaces the other's description."""
+"""The limits of the pause between two descriptions, in seconds. The pause grows while another host uses the
+same key, because the two hosts keep replacing each other's description.
+"""
 
 
 class OwnDescription:
-    """An ephemeral host does not publish its description: its sponsor does."""
+    """This host's description. An ephemeral host does not publish it here, but sends it to its sponsor."""
 
     def __init__(self, store: StatementStore, name: PeerName, nickname: str, is_ephemeral: bool) -> None:
         self._store, self._name, self._nickname, self._is_ephemeral = store, name, nickname, is_ephemeral
@@ -23,6 +29,7 @@ class OwnDescription:
         self._published_at = -math.inf
 
     def set_value(self, purpose: str, value: bytes) -> None:
+        """Set the published value named ``purpose``; b"" removes it. Raises ValueError over a limit."""
         values = {key: data for key, data in {**self._values, purpose: value}.items() if data}
         if len(values) > MAX_VALUES or len(value) > MAX_VALUE or len(purpose) > MAX_TEXT:
             raise ValueError(f"a host publishes {MAX_VALUES} values of {MAX_VALUE} bytes at most")
@@ -44,7 +51,7 @@ class OwnDescription:
 
     def tick(self, mono: float) -> None:
         if mono >= self.next_deadline():
-            if mono > self._published_at + 2 * self._interval:
+            if mono > self._published_at + 2 * self._interval:  # a quiet time resets the pause
                 self._interval = MIN_INTERVAL
             self._published_at = mono
             self.publish()
@@ -53,5 +60,5 @@ class OwnDescription:
         self._store.make_statement(HOST, b"", write(self.current()))
 
     def replaced(self) -> None:
-        """A new description with this host's key has arrived, so another host may use that key."""
+        """Double the pause: a newer description with this host's key has arrived, perhaps from a clone."""
         self._interval = min(2 * self._interval, MAX_INTERVAL)

@@ -1,7 +1,8 @@
 """Remembers whether the join token in this host's options has been used already.
 
-A token can stay in the options for years, while the statements that show its use are forgotten with their
-hosts. An unused token makes this host trust the token's creator, so it must never count as unused again.
+An unused token makes this host trust the token's creator, so a used token must never count as unused again.
+But the token can stay in the options for years, and the admission that shows its use can be forgotten after
+its signer is removed. So the use is saved in a record of its own.
 """
 
 from collections.abc import Collection
@@ -15,6 +16,8 @@ from tulle.membership.statement_store import StatementStore
 
 
 class OwnToken:
+    """This host's ``token``, and what the statements and the saved ``records`` show about its use."""
+
     def __init__(
         self, token: Invitation, store: StatementStore, records: Collection[tuple[str, str, bytes]]
     ) -> None:
@@ -28,7 +31,7 @@ class OwnToken:
 
     @property
     def is_creator_forgotten(self) -> bool:
-        """Whether only the removal of the token's creator is left."""
+        """Whether the token's creator was removed, and its removal is the only statement left about it."""
         creator, store = self._token.key, self._store
         return creator not in store.sets.known and any(
             removal.slot == creator for removal in store.of(REMOVAL)
@@ -36,6 +39,7 @@ class OwnToken:
 
     @property
     def has_met_creator(self) -> bool:
+        """Whether gossip has brought the creator's description, or its removal if it is forgotten."""
         return self._token.key in self._store.view.descriptions or self.is_creator_forgotten
 
     def record_use(self) -> None:
@@ -48,6 +52,7 @@ class OwnToken:
 
     @property
     def _has_admission(self) -> bool:
+        """Whether a statement admits this host with this token. An admission's slot is the admitted key."""
         return any(
             statement.slot == self._store.own.public and admission.invitation == self._token.proof.public
             for statement, admission in contents(self._store.statements, ADMISSION, Admission)

@@ -1,11 +1,14 @@
 """Encrypts and decrypts the new cluster passwords that hosts gossip, so that only members can read them.
 
 Each password is encrypted with a random key of its own, and published in a statement. A *share* is that key,
-encrypted for one member, which finds it by its mark.
+encrypted for one member. The statement has a share for each member, labelled with the member's *mark*, the
+start of its host key. A host that joins later gets a share from another member.
 
-A statement lists the revocations that its author ``knew``, and the password's key ends with a *tag*, a hash
-of that list. Without the tag, a revoked host could sign a copy of the statement with a shorter list, and a
-member that missed its revocation would hand it the key.
+The statement's field ``knew`` lists the revocations that its author knew of. A member hands out a share only
+if it knows all these revocations too, so never to a host that the author had revoked. But a revoked host
+could sign a copy of the statement with a shorter list, and get a share from a member that has missed the
+revocation. To prevent that, the password's key ends with a *tag*, a hash of the list. A copy with another
+list is unreadable.
 """
 
 from collections.abc import Collection, Iterable
@@ -28,12 +31,14 @@ _SHARE = sealing.KEY_SIZE + sealing.OVERHEAD
 
 _RANDOM_SIZE, _TAG_SIZE = 24, 4
 _HAS_TAG = b"knew"
-"""Between the random part of a key and its tag. A stored key may have no tag."""
+"""The marker between the random part of a key and its tag. Keys from old versions have neither."""
 
 
 class Passwords:
-    """The keys of the passwords that this host can read. ``keys``: keys received from other hosts, each with
-    the ``ident``, the random ID of its password.
+    """Holds the keys of the passwords that this host can read, each under its password's random ID
+    (``ident``).
+
+    ``keys``: the saved (ident, key) pairs that other hosts have sent to this host.
     """
 
     def __init__(self, own: HostKey, rng: Random, keys: Iterable[tuple[bytes, bytes]] = ()) -> None:
@@ -77,8 +82,10 @@ class Passwords:
         return None if share is None else sealing.ephemeral_public(private) + share
 
     def store_key(self, content: Password, share: bytes) -> bytes | None:
-        """Decrypt and store a key from ``share`` of another member; None if it does not decrypt this
-        password."""
+        """Decrypt and store the key in a ``share``, which another member has made with ``Passwords.share``.
+
+        Returns the key; None if it does not decrypt this password.
+        """
         key = sealing.unseal(self._own, share[: sealing.KEY_SIZE], share[sealing.KEY_SIZE :])
         if key is None or len(key) != sealing.KEY_SIZE:
             return None
@@ -89,6 +96,7 @@ class Passwords:
         return None
 
     def _unseal(self, content: Password) -> bytes | None:
+        """The password's key from this host's share in the statement; None if there is none."""
         me = mark(self._own.public)
         for share in split(content.shares, MARK_SIZE + _SHARE):
             if share.startswith(me):
@@ -97,8 +105,10 @@ class Passwords:
 
 
 def _tagged(key: bytes, knew: bytes) -> bytes:
-    """The key with its end replaced by the tag for ``knew``. The tag can be short: the hash is keyed, so an
-    attacker must publish a statement for each guess.
+    """The key with its end replaced by the tag for ``knew``.
+
+    The tag can be short. The hash is keyed with the secret, so an attacker cannot test guesses offline, and
+    must publish a statement for each guess.
     """
     secret = key[:_RANDOM_SIZE]
     return secret + _HAS_TAG + blake2b(knew, key=secret, digest_size=_TAG_SIZE).digest()

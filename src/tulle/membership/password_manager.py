@@ -1,7 +1,11 @@
-"""Manages the current password: requests it, changes it, and replaces it if a revoked host knows it.
+"""Keeps track of the cluster's current password, with which new hosts can join.
 
-A changed password is gossiped encrypted, with a share of its key for each member (``password_encryption``). A
-host that was admitted later gets its share with its admission, or asks a member.
+At first, that is the password given at launch. A changed password is gossiped in encrypted form, and its key
+is encrypted once for each member, as that member's *share* (``password_encryption``). Two things need repair:
+
+- A host that was admitted later has no share in the gossiped statement. It uses the share in its admission,
+  or else asks a member for one.
+- A revoked host may know every published password. The members then replace the password with a random one.
 """
 
 import math
@@ -30,7 +34,9 @@ _MAX_STEPS = 20  # members beyond this number all wait equally long
 
 
 class PasswordManager:
-    """This host's view of the password. ``given``: the password at launch; None: it joined with a token."""
+    """This host's view of the password. ``given``: the password at launch; None if the host used a join
+    token.
+    """
 
     def __init__(
         self,
@@ -47,13 +53,13 @@ class PasswordManager:
         self._given = given or self._unknown_password
         self._passwords = Passwords(store.own, store.rng, restored_password_keys(records))
         self._ask_at = self._replace_at = math.inf  # when to request, and to replace, the password
-        self._tries = 0  # alternates the two passwords of ``password_for``
+        self._tries = 0  # a counter by which ``password_for`` alternates between two passwords
 
     @property
     def password(self) -> bytes:
         """The current password for new hosts.
 
-        If this host has no safe password, it is a random password that no other host knows.
+        If this host has no safe password, this returns a random password, so that no host can join with one.
         """
         view = self._store.view
         if self._store.own.public in view.sets.revoked:
@@ -67,8 +73,9 @@ class PasswordManager:
     def password_for(self, is_member: bool) -> bytes:
         """The password to prove to another host that does not know this host.
 
-        If the other host ``is_member``, this host may have been excluded or removed without hearing of it.
-        The password at launch may then be newer than the gossiped password, so both are tried in turn.
+        ``is_member``: this host knows the other host as a member. If a member does not know this host, this
+        host may have been excluded or removed without hearing of it. The user may then have launched it with
+        a password that is newer than the gossiped password, so the two are tried in turn.
         """
         if not is_member:
             return self.password
@@ -94,8 +101,8 @@ class PasswordManager:
     def share_for(self, member: bytes) -> bytes:
         """The key of the current password, encrypted for a member; b"" if this host has none.
 
-        A host that lacks a revocation which the password's author knew shares nothing, because it may take
-        the revoked host for a member.
+        The result is also b"" if this host lacks a revocation that the password's author knew of. This host
+        might then take the revoked host for a member, and give it the key.
         """
         password, sets = self._store.view.password, self._store.sets
         if password is None or self.changed is None or not sets.includes(known_revocations(password.content)):
@@ -112,6 +119,7 @@ class PasswordManager:
         if not must_replace:
             self._replace_at = math.inf
         elif self._replace_at == math.inf:
+            # The reachable members take turns in the order of their keys.
             queue = sorted(key for name, key in view.keys.items() if name in self.peers or name == self._name)
             turn = queue.index(store.own.public) if store.own.public in queue else _MAX_STEPS
             self._replace_at = now.mono + REPLACE_AFTER + REPLACE_STEP * min(turn, _MAX_STEPS)
@@ -159,6 +167,7 @@ class PasswordManager:
         return key is not None
 
     def _ask(self) -> None:
+        """Ask a random member in the topology for the key of the current password."""
         view = self._store.view
         others = sorted(name for name in view.keys if name in self.peers and name != self._name)
         if others and view.password is not None:

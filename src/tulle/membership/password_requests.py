@@ -1,4 +1,8 @@
-"""Unicasts between members: requests for a password that the sender cannot read, or for join times."""
+"""The requests and replies that members send to each other on the membership channel.
+
+A host asks for the key of a gossiped password that it cannot decrypt (``password_manager``), or for the order
+in which the members joined (``seniority_exchange``).
+"""
 
 import msgspec
 
@@ -34,7 +38,7 @@ class Reply(msgspec.Struct, frozen=True, array_like=True, tag=2):
 class SeniorityRequest(msgspec.Struct, frozen=True, array_like=True, tag=3):
     """Asks in which order the members joined.
 
-    ``key``: the host key of the sender, which the receiver has admitted.
+    ``key``: the sender's host key. The receiver replies only if that key belongs to the cluster.
     """
 
     key: bytes

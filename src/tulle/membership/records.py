@@ -1,8 +1,12 @@
 """Converts the membership state (signed statements, password keys and join times) to and from records in the
 state file.
 
-A record is (kind, key, value), and ``Save`` writes one. The record key of a statement is its ID.
-``invitation`` is a join token's public key.
+A record is (kind, key, value), and the event ``Save`` writes one. There are four kinds:
+
+- ``STATEMENT``: a signed statement. The record's key is the statement's ID.
+- ``PASSWORD_KEY``: the key that decrypts a gossiped password.
+- ``RECEIVED``: when a join token arrived. A parameter ``invitation`` is the token's public key.
+- ``JOINED``: when a host joined, and some single values.
 """
 
 import re
@@ -16,15 +20,15 @@ from tulle.membership.sealing import KEY_SIZE
 from tulle.membership.statement import PASSWORD, REVOCATION, Statement, StatementId
 from tulle.membership.statement_contents import IDENT_SIZE, MARK_SIZE
 
-STATEMENT, PASSWORD_KEY = "host-keys", "password-key"  # record kinds, like the next two
+STATEMENT, PASSWORD_KEY = "host-keys", "password-key"
 RECEIVED = "invitation"
 JOINED = "joined"
-"""This record kind has two uses: join times, whose keys are host keys or their prefixes in hexadecimal, and
-single values, whose keys are words such as "token".
+"""This record kind has two uses. For a time, the record's key is hexadecimal: a host key, or the shorter id
+of a revocation or removal. For a single value, the key is a word such as "token".
 """
 _MAX_WORD_LENGTH = 9
-"""Tells the words from the hexadecimal keys, which are all longer. The words are not listed, because a later
-version may have stored a new word.
+"""Distinguishes the words from the hexadecimal keys, which are all longer. A list of the words would not do,
+because a later version may have stored a new word.
 """
 _REVOCATION_KEY = re.compile(rf"{REVOCATION}/([0-9a-f]{{64}})/([0-9a-f]{{64}})")
 
@@ -62,21 +66,24 @@ def used_token_record(invitation: bytes) -> Save:
 
 
 def restored_joined(saved: Iterable[tuple[str, bytes]]) -> Iterator[tuple[bytes, int]]:
-    """When each host joined, from the stored values by key."""
+    """The join times in Unix milliseconds, from the (key, value) pairs of the ``JOINED`` records."""
     for key, value in saved:
         if value.isdigit() and len(key) in (2 * PUBLIC_SIZE, 2 * MARK_SIZE):
             yield bytes.fromhex(key), int(value)
 
 
 def is_valid_joined(record: tuple[str, str, bytes]) -> bool:
-    """Checks a join time. Single values pass, because their readers check them. Raises ValueError."""
+    """Whether a ``JOINED`` record is valid. Raises ValueError if its key is not hexadecimal.
+
+    Single values always pass, because their readers check them.
+    """
     _, key, value = record
     is_single_value = len(key) <= _MAX_WORD_LENGTH
     return is_single_value or any(restored_joined([(key, value)]))
 
 
 def restored_statements(records: Iterable[tuple[str, str, bytes]]) -> Iterator[Statement]:
-    """The stored statements that are valid."""
+    """The stored statements that can be decoded. Their signatures are not checked here."""
     for kind, _, value in records:
         if kind == STATEMENT:
             try:
@@ -86,7 +93,7 @@ def restored_statements(records: Iterable[tuple[str, str, bytes]]) -> Iterator[S
 
 
 def restored_password_keys(records: Iterable[tuple[str, str, bytes]]) -> Iterator[tuple[bytes, bytes]]:
-    """The stored keys of passwords."""
+    """The stored keys of passwords, as (the password's ID, its key)."""
     for kind, ident, key in records:
         if kind == PASSWORD_KEY and len(key) == KEY_SIZE and len(ident) == 2 * IDENT_SIZE:
             yield bytes.fromhex(ident), key
@@ -101,8 +108,10 @@ def was_encrypted(records: Iterable[tuple[str, str, bytes]]) -> bool:
 
 
 def stored_revocations(records: Iterable[tuple[str, str, bytes]]) -> Iterator[StatementId]:
-    """Which host revoked which, read from the record keys, so that records with damaged values are
-    included."""
+    """The IDs of the stored revocations, which say which host revoked which.
+
+    They are read from the record keys, so that records with damaged values are included.
+    """
     for kind, key, _ in records:
         if kind == STATEMENT and (match := _REVOCATION_KEY.fullmatch(key)):
             yield StatementId(REVOCATION, bytes.fromhex(match[1]), bytes.fromhex(match[2]))

@@ -1,13 +1,14 @@
 """Decides which revocations are valid, and which hosts are trusted after them.
 
 - A revocation lists the hosts that stay trusted. Any other host is trusted only if a trusted host has
-  admitted it since, knowing of the revocation. So backdating a statement does not help an attacker.
-- Statements of an untrusted host are void, including its revocations. But a revocation lists the earlier
-  revocations, and their targets stay revoked.
-- If hosts revoke each other, the revocation by the senior host is valid.
+  admitted it since, knowing of the revocation. No times are compared, so backdating a statement does not help
+  an attacker.
+- Statements of an untrusted host are void, including its revocations. But each revocation lists in ``knew``
+  the earlier revocations that its author knew of, and their targets stay revoked.
+- If hosts revoke each other, the revocation by the senior host, which joined first, is valid.
 
-For example, B revokes C, and A then revokes B. B's revocation is void now, so C is a member again, unless A's
-revocation lists it in ``knew``. It is then *confirmed*, and C stays revoked.
+For example, B revokes C, and A then revokes B. B's revocation is void now, so C is a member again, unless A
+has listed B's revocation in ``knew``. In that case B's revocation is *confirmed*, and C stays revoked.
 
 Hosts are identified by their public keys. Lists of hosts have only a ``mark``, the first bytes of each key.
 """
@@ -20,7 +21,7 @@ from tulle.membership.statement import REVOCATION, StatementId
 from tulle.membership.statement_contents import Marks, action_id, mark
 
 MAX_EACH, MAX_TOGETHER = 200, 600
-"""Maximum number of revocations by one host, and in total. An admission has room for all their ids."""
+"""Maximum number of revocations by one host, and in total. The ids of so many fit into one admission."""
 
 
 class Admitted(NamedTuple):
@@ -32,9 +33,11 @@ class Admitted(NamedTuple):
 
 
 class Revoked(NamedTuple):
-    """The host ``by`` has revoked the host ``key``. ``stay``: marks of the hosts that remain.
+    """The host ``by`` has revoked the host ``key``.
 
-    An unreadable revocation is never valid, but can be confirmed.
+    ``stay``: the marks of the hosts that stay trusted. ``knew``: the ids of the earlier revocations that
+    ``by`` knew of. ``is_readable``: the statement's body could be decoded. An unreadable revocation is never
+    valid, but can be confirmed.
     """
 
     by: bytes
@@ -66,7 +69,8 @@ def _trusted_after(
     def is_trusted_and_informed(statement: Revoked | Admitted) -> bool:
         return mark(statement.by) in trusted and not proofs.isdisjoint(statement.knew)
 
-    # Trust and knowledge of the revocation spread along later statements, until neither set grows.
+    # Repeat until neither set grows. Listing a later, informed revocation also proves knowledge of this one,
+    # and an informed admission makes the admitted host trusted.
     size = 0
     while size < len(trusted) + len(proofs):
         size = len(trusted) + len(proofs)
@@ -76,10 +80,10 @@ def _trusted_after(
 
 
 def considered(revocations: Iterable[Revoked], rank: Callable[[bytes], Any]) -> list[Revoked]:
-    """The revocations that matter: limited per host and in total, senior hosts first.
+    """The revocations within ``MAX_EACH`` and ``MAX_TOGETHER``. Senior hosts' revocations take precedence.
 
-    So a compromised host with thousands of keys cannot exhaust the other hosts' CPU, or crowd out their
-    revocations.
+    The limits keep a compromised host with thousands of keys from exhausting the other hosts' CPU, and from
+    crowding out their revocations.
     """
     ordered = sorted(revocations, key=lambda revocation: (rank(revocation.by), rank(revocation.key)))
     by_host = (islice(theirs, MAX_EACH) for _, theirs in groupby(ordered, lambda revocation: revocation.by))
@@ -97,11 +101,12 @@ def valid_revocations(
     informed = [admission for admission in admissions if admission.knew]
     trusted = {revocation: _trusted_after(revocation, remaining, informed, owner) for revocation in remaining}
     authors = {revocation.by for revocation in remaining}
-    untrusted = {
+    untrusted = {  # for each revocation, the authors of revocations that it does not trust
         revocation: {by for by in authors if mark(by) not in trusted[revocation]} for revocation in remaining
     }
-    # Each round accepts the revocations whose authors no remaining revocation distrusts, or else the most
-    # senior one, and drops the revocations by the hosts that these distrust.
+    # Each round accepts the revocations whose authors are not disputed. If all authors are disputed, it
+    # accepts the revocation of the most senior author. It then drops the revocations of the authors that the
+    # accepted revocations do not trust.
     valid: dict[Revoked, Marks] = {}
     while remaining:
         disputed = set[bytes]().union(*(untrusted[revocation] for revocation in remaining))
@@ -115,14 +120,17 @@ def valid_revocations(
 
 
 def confirmed_revocations(revocations: Iterable[Revoked], valid: Mapping[Revoked, Marks]) -> list[Revoked]:
-    """The void revocations that the hosts which voided them have listed. Only the target of each matters,
-    because its author can still change the rest."""
+    """The void revocations whose targets stay revoked, because the revocation that voided them lists them.
+
+    Only the target of a confirmed revocation applies. Its author, who is not trusted, can still change the
+    rest of the statement.
+    """
     void = {invalid.id: invalid for invalid in revocations if invalid not in valid}
     found: set[bytes] = set()
     for revocation, trusted in valid.items() if void else ():
         upheld = {ident for ident in revocation.knew & void.keys() if mark(void[ident].by) not in trusted}
         for later in valid if upheld else ():
-            if revocation.id in later.knew:  # a later revocation undoes those that it no longer lists
+            if revocation.id in later.knew:  # a later revocation ends a confirmation by not repeating it
                 upheld &= later.knew
         found |= upheld
     return [void[ident] for ident in sorted(found)]

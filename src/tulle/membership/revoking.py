@@ -1,20 +1,24 @@
-"""Computes the effects of revoking a host: which hosts are excluded with it, and which are restored.
+"""Computes what ``tulle host revoke`` does: which hosts are excluded with the revoked host, which are
+restored, and which statements to publish.
 
-The revoked host may have been compromised for some time, so its recent actions are suspect.
-Its *dependents* are the hosts that were admitted only through it. Those that joined recently are *excluded*:
-they need a new admission. *Expelled* means revoked or excluded. If the user specifies the time, the hosts
-that the revoked host has itself revoked or removed since then are *restored*.
+The revocation's target, the host that is revoked, may have been compromised for some time. So its actions are
+suspect after the time that the user specifies (``since``), or else during the last day:
 
-``Revoking`` computes in four steps, from ``before``, the current view:
+- Its *dependents* are the hosts that were admitted only through it. Dependents that joined in the suspect
+  time are *excluded*: they need a new admission. *Expelled* means revoked or excluded.
+- If the user specifies ``since``, the hosts that the target has revoked or removed since then are *restored*.
+
+``Revoking`` starts from ``before``, the current view of the members, and takes four steps:
 
 1. It undoes the revocations and removals that the new revocation overrules.
-2. Of the hosts that are present then, all ``stay`` except the target and its recent dependents.
-3. It drafts the statements, which list the hosts that stay, and computes the view ``after`` them.
-4. It signs again what must outlast an expelled signer: admissions, and revocations of ephemeral hosts.
+2. It chooses the hosts that ``stay``: all remaining hosts, except the target and its recent dependents.
+3. It drafts the revocation, which lists the hosts that stay, and computes the view ``after`` it.
+4. It signs again what an expelled host has signed but must stay valid: admissions of hosts that stay, and
+   revocations of ephemeral hosts.
 
 Hosts are identified by their public keys: ``own`` is this host, and ``key`` the target. The ``slot`` of a
 statement is the host that it is about. A ``mark`` is a truncated key, and ``knew`` lists the revocations that
-a signer knew.
+a signer knew of. The *senior* of two hosts joined first, and has the lower ``rank``.
 """
 
 from collections.abc import Set
@@ -53,13 +57,12 @@ from tulle.membership.statement_store import StatementStore
 
 
 class Terms(NamedTuple):
-    """The host ``own`` revokes the host ``key``, and what it did after ``since``: a Unix time, or None for
-    the last day. ``owner``: the owner key, if it is used."""
+    """What the user has asked for."""
 
-    own: bytes
-    key: bytes
-    since: float | None
-    owner: bytes | None
+    own: bytes  # this host, which revokes
+    key: bytes  # the target
+    since: float | None  # the Unix time after which the target's actions are suspect; None: the last day
+    owner: bytes | None  # the public owner key, if the user has given that key
 
 
 class _Admitted(NamedTuple):
@@ -71,7 +74,10 @@ class _Admitted(NamedTuple):
     has_token: bool
 
     def is_backed_by(self, hosts: Set[bytes]) -> bool:
-        """The signer must be among the hosts too, because it can claim any creator."""
+        """Whether the admission comes from these hosts alone.
+
+        The signer must be among them too, because a signer can name any host as the token's creator.
+        """
         return self.signer in hosts and self.by in hosts
 
 
@@ -88,7 +94,8 @@ class Revoking:
         # 1. Undo what the new revocation overrules.
         undone, self._sets_after_undo = _undo_revocations(terms, statements, seniority, before.sets)
         recent_removals = _removals_by(key, recent, statements, seniority)
-        # A removed host may be a lost machine, so only a user who specifies the time brings it back.
+        # The removals to undo. A removed host may be a lost machine, so hosts other than this one are
+        # restored only if the user specifies the time.
         removals = {
             statement_id for statement_id in recent_removals if since is not None or statement_id.slot == own
         }
@@ -98,7 +105,7 @@ class Revoking:
         # 2. Choose the hosts that stay.
         candidates = undone_view.present - {key} - _with_new_key(removals, key, before)
         admitted = _admissions(statements)
-        dependents = candidates - _admitted_without(key, own, admitted)
+        dependents = candidates - _reached_without(key, own, admitted)
         doubtful = dependents - _spared(terms, dependents, admitted, seniority)
         stay = candidates - {host for host in doubtful if seniority.joined_since(host, recent)}
 
@@ -111,7 +118,7 @@ class Revoking:
         """The other hosts that leave the cluster. They must be admitted again."""
         self.dependents = dependents & after.present
         """Hosts that were admitted only through the revoked host, and stay."""
-        # Hosts that seem senior to the revoked host are newcomers too, as it can claim a later join time.
+        # A recent host is a newcomer even if it seems senior to the target, which can postdate its own join.
         most_senior = min(before.present, key=seniority.rank, default=own)
         others = after.present - {own, most_senior}
         newcomers = {host for host in others if seniority.joined_since(host, recent)}
@@ -125,11 +132,12 @@ class Revoking:
         self.kept_out |= (still_removed & after.hosts.keys()) - after.present
 
     def _outcome(self, terms: Terms, stay: Set[bytes]) -> tuple[list[Statement], View]:
-        """The statements to publish, unsigned, and the view that all hosts compute from them.
+        """The unsigned statements to publish, and the view that all hosts compute from them.
 
-        If a host was removed once, and readmitted by a host that leaves now, its removal applies again. It is
-        then taken out of ``stay``, which voids the admissions that it has signed, so this repeats until
-        nothing changes. If that would happen to this host, it signs an admission for itself instead.
+        A host may have been removed once, and admitted again by a host that is expelled now. That admission
+        becomes void, so the old removal applies again, and the host is taken out of ``stay``. This in turn
+        voids the admissions that it has signed, so the computation repeats until nothing changes. If this
+        host itself would be removed again, it signs an admission for itself instead.
         """
         store = self._store
         own_admission: list[Statement] = []
@@ -146,7 +154,11 @@ class Revoking:
 
     @property
     def can_be_undone(self) -> bool:
-        """Whether the revoked host is senior, or can withdraw the admission that makes this host a member."""
+        """Whether an attacker with the target's key could expel this host in return.
+
+        That is possible if the target is senior, or if it can withdraw the admission that makes this host a
+        member. A revocation with the owner key cannot be undone.
+        """
         store, own = self._store, self._store.own.public
         withdrawn = [
             replace(signed, body=b"") for signed in store.of(ADMISSION) if signed.signer == self._key
@@ -157,8 +169,11 @@ class Revoking:
 
     @property
     def is_allowed(self) -> bool:
-        """Whether this host is a member or has the owner key, or outranks the host that revoked or excluded
-        it."""
+        """Whether this host may revoke the target.
+
+        It may if it is a member, or has the owner key. It also may if the target itself has expelled or
+        removed this host, and the new revocation overrules that.
+        """
         members = self._sets_after_undo.members if self._was_expelled_by_target else self._store.view.present
         return self._owner is not None or self._store.own.public in members
 
@@ -166,7 +181,7 @@ class Revoking:
         """Publish the revocation, also with the owner key if there is one. Raises UserError."""
         store, key, owner = self._store, self._key, self._owner
         revoker = store.sets.revoked.get(key)  # None unless the target is revoked already
-        # Another host's revocation may be repeated until all members have confirmed it.
+        # This host may repeat another host's revocation, until all members have confirmed that they have it.
         is_done = revoker == store.own.public or (revoker is not None and not store.view.outdated())
         changes_more = self._since is not None and (self.restored or self.excluded)
         if is_done and not changes_more and (owner is None or revoker == owner.public):
@@ -201,12 +216,13 @@ def _undo_revocations(
 ) -> tuple[set[Revoked], MemberSets]:
     """The revocations that the new revocation overrules, and the members without them.
 
-    These are the revoked host's revocations after ``since``, and those with which a junior host has expelled
-    this host.
+    Two kinds are overruled: the target's revocations after ``since``, and the revocations with which a junior
+    host has expelled this host. With the owner key, every host counts as junior.
     """
     own, key, since, owner = terms
 
     def is_undone(revocation: Revoked, sets: MemberSets) -> bool:
+        # For a revocation's id, ``joined`` is the time at which the revocation arrived here.
         is_theirs = revocation.by == key and since is not None and seniority.joined(revocation.id) >= since
         is_outranked = owner is not None or seniority.rank(own) < seniority.rank(revocation.by)
         return is_theirs or (is_outranked and _expels(revocation, own, sets))
@@ -219,7 +235,7 @@ def _undo_revocations(
         more = {revocation for revocation in sets.standing if is_undone(revocation, sets)}
         if not more:
             return undone, sets
-        undone |= more  # without these, others may be valid that were void
+        undone |= more  # repeat, because revocations that these had voided are valid again
 
 
 def _removals_by(key: bytes, since: float, statements: Statements, seniority: Seniority) -> set[StatementId]:
@@ -253,8 +269,11 @@ def _admissions(statements: Statements) -> list[_Admitted]:
     ]
 
 
-def _admitted_without(revoked: bytes, own: bytes, admitted: list[_Admitted]) -> set[bytes]:
-    """This host, and the hosts to which a chain of admissions leads that does not involve ``revoked``."""
+def _reached_without(revoked: bytes, own: bytes, admitted: list[_Admitted]) -> set[bytes]:
+    """The hosts that a chain of admissions reaches from this host without involving ``revoked``.
+
+    The result includes this host.
+    """
     reached = {own}
     while new := {edge.key for edge in admitted if edge.is_backed_by(reached)} - reached - {revoked}:
         reached |= new
@@ -265,16 +284,22 @@ def _spared(terms: Terms, dependents: Set[bytes], admitted: list[_Admitted], ord
     """The hosts that stay even if they are recent dependents. There are none if the user specifies a time."""
     if terms.since is not None:
         return frozenset()
-    if _is_admitted_only_by(terms, admitted, order):  # the dependents may be the whole cluster
+    # If this host joined only through the target, all other hosts may seem to be the target's dependents.
+    if _is_admitted_only_by(terms, admitted, order):
         return dependents
-    # It is common to admit a host with another member's token, so believe the revoked host if it says so.
-    return _admitted_without(terms.key, terms.own, [edge._replace(signer=edge.by) for edge in admitted])
+    # A host often admits a newcomer that has another member's join token. So if the target's admission names
+    # such a token, believe it, and count the admission as made by the token's creator.
+    return _reached_without(terms.key, terms.own, [edge._replace(signer=edge.by) for edge in admitted])
 
 
 def _without_token(
     newcomers: Set[bytes], present: Set[bytes], admitted: list[_Admitted], seniority: Seniority
 ) -> set[bytes]:
-    """The ``newcomers``, except those that used a join token, according to hosts that are not suspect."""
+    """The ``newcomers`` that may have joined with the password.
+
+    A newcomer is cleared if it used a join token, and both the token's creator and the admitting host are not
+    suspect themselves.
+    """
     trusted = set(present - newcomers)
     for admission in sorted(admitted, key=lambda admission: seniority.rank(admission.key)):
         if admission.has_token and admission.key in newcomers and admission.is_backed_by(trusted):
@@ -290,7 +315,7 @@ def _is_admitted_only_by(terms: Terms, admitted: list[_Admitted], seniority: Sen
 
 
 def _revocations(terms: Terms, stay: Set[bytes], view: View, sets: MemberSets) -> list[Statement]:
-    """The drafts. This host signs even if the owner key does."""
+    """The drafts of the revocation: one by this host, and a second by the owner key if that is used."""
     host = view.hosts[terms.key]
     # A host with older Unicode tables finds a new character unprintable, and would ignore the revocation.
     nickname = host.nickname if host.nickname.isascii() else ""
@@ -306,16 +331,18 @@ def _own_admission(own: bytes, statements: Statements, view: View) -> Statement:
 
 
 def _readmissions(terms: Terms, after: View, store: StatementStore) -> list[Statement]:
-    """Admissions for the hosts that joined after an earlier revocation, through a host that is expelled now.
+    """New admissions for the hosts whose membership would otherwise depend on a host that is expelled now.
 
-    They are members only because its admission lists the earlier revocation, and it can still change that.
+    Such a host joined after an earlier revocation, so it is not in that revocation's list of hosts that stay.
+    It is a member only because its admission shows knowledge of that revocation. The expelled signer could
+    still change that admission.
     """
     signer, trusted = terms.owner or terms.own, after.sets.members | {store.seniority.owner}
     admitters = {signed.slot: signed.signer for signed in store.of(ADMISSION) if signed.signer not in trusted}
     readmissions = []
     for key in sorted(admitters.keys() & after.present - {signer}):
-        # List only the revocations from before it joined. If a later one is repeated with ``since``, that
-        # must still be able to exclude it.
+        # List only the revocations from before the host joined. A later revocation must still be able to
+        # exclude the host, if the user repeats it with ``since``.
         before_it_joined = (earlier for earlier in after.sets.standing if mark(key) not in earlier.stay)
         if knew := revocation_ids(before_it_joined):
             existing = store.statements.all.get(StatementId(ADMISSION, signer, key))
@@ -326,9 +353,10 @@ def _readmissions(terms: Terms, after: View, store: StatementStore) -> list[Stat
 
 
 def _ephemeral_revocations(own: bytes, after: View, store: StatementStore) -> list[Statement]:
-    """The revocations of ephemeral hosts by the hosts that are expelled now. A sponsor may have missed them.
+    """This host's copies of the revocations of ephemeral hosts that the newly expelled hosts have signed.
 
-    Only those that end a member's lease, so that a compromised host cannot fill this host's quota.
+    The originals become void, and a sponsor that has missed them would keep the lease. A revocation is copied
+    only if it ends a lease that a member sponsors, so that a compromised host cannot fill this host's quota.
     """
     members, expelled = after.sets.members, store.sets.members - after.sets.members
     leases = [lease for signed, lease in contents(store.statements, LEASE, Lease) if signed.signer in members]
@@ -342,6 +370,7 @@ def _ephemeral_revocations(own: bytes, after: View, store: StatementStore) -> li
 
 
 def _view_with(drafts: list[Statement], own: bytes, statements: Statements, seniority: Seniority) -> View:
+    """The view that results if these drafts are added to the statements."""
     together = statements.without(frozenset())
     for draft in drafts:
         together.put(draft)

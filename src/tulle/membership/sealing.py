@@ -18,11 +18,11 @@ from nacl.exceptions import CryptoError
 from tulle.membership.host_key import HostKey
 
 KEY_SIZE = 32
-OVERHEAD = 16
+OVERHEAD = 16  # the bytes that ``seal`` adds to a message
 
 
 def ephemeral_public(private: bytes) -> bytes:
-    """The public key for these 32 random bytes, which the receivers need."""
+    """The public key for the one-time ``private`` key of ``seal``. Receivers need it for ``unseal``."""
     return crypto_scalarmult_base(private)
 
 

@@ -1,17 +1,21 @@
 """Tracks which host joined first. The senior host wins if hosts revoke each other or use the same peer ID.
 
-No host may backdate its join time. So each host remembers when it first heard of another host. In the first
-minutes of a cluster all hosts believe what the others say about themselves (``learn``). After that, a host's
-order is *final*: no newcomer can claim to precede the hosts that it has known for some time. A host that
-joins later copies the order from a member that has admitted it (``memory``, ``adopt``).
+Each host publishes its own join time, but must not be able to backdate it. So each host keeps its own table
+of join times, and believes the published times only within limits:
 
-The clocks of two hosts are not compared: a new host says that it joined after the hosts that it meets first,
-and the others put it after all hosts that they have known for some time.
+- In its first ten minutes (``FINAL_AFTER``), a host believes what the other hosts publish (``learn``).
+- After that, its order is *final*. A newcomer is put after all hosts that have been known for some time,
+  whatever it claims.
+- A host that joins later copies the table of a member that has admitted it (``memory``, ``adopt``), and its
+  order is then final too.
 
-A machine without a clock battery may start in 1970. When its clock is set, it corrects the time of its first
-start; others always accept a later time.
+The order does not depend on synchronized clocks. A new host moves its own join time after the first members
+that it meets, and the other hosts put it after all hosts that they have known for some time.
 
-The *owner key* outranks every host. The valid owner key is the key that the first host announced.
+A machine without a clock battery may start in 1970. When its clock is set, it corrects its join time. Other
+hosts accept that, because they always accept a later time.
+
+The operator's *owner key* outranks every host. Only the owner key that the first host announces is valid.
 """
 
 import math
@@ -30,23 +34,27 @@ FINAL_AFTER = 600_000
 """Milliseconds after its first start during which a host trusts the join times that other hosts claim."""
 
 JOINED_VALUE, OWNER_VALUE = "joined", "owner"
-"""What hosts publish: the time of their first start, and the owner key. ``wall`` times are Unix seconds, and
-all stored or published times Unix milliseconds."""
+"""The names under which a host publishes the time of its first start, and the owner key.
+
+All stored or published times are Unix milliseconds. Parameters called ``wall`` are Unix seconds.
+"""
 
 LATEST = 1 << 50
 """No host joins after this time, whatever it says."""
 
 CLOCK_STEP = 90 * 86_400.0
-"""Seconds. If the clock jumps ahead by more during the first run, it was not set at the start. Smaller steps
-are left alone: a suspended machine has them too."""
+"""Seconds. If the clock jumps ahead by more than this during the first run, it was not set at the start.
+Smaller jumps are ignored, because suspending a machine causes them too.
+"""
 
 _OWNER, _FINAL = "owner", "settled"  # the keys of stored records
 
 
 class Memory(msgspec.Struct, frozen=True, array_like=True):
-    """What a host tells a host that it has admitted: when each host joined, and the owner key.
+    """The table that a member sends to a host that it has admitted: the join times, and the owner key.
 
-    ``at``: its clock, for the times of revocations and removals; 0 if it is unknown.
+    ``at``: the sender's clock, by which the receiver converts the times of revocations and removals to its
+    own clock; 0 if it is unknown.
     """
 
     owner: bytes
@@ -64,7 +72,9 @@ class Seniority:
         self._own = own
         saved = [(key, value) for kind, key, value in records if kind == JOINED]
         self._joined = dict(restored_joined(saved))
-        """Unix milliseconds by host key. The shorter keys are the ids of revocations and removals."""
+        """Join times in Unix milliseconds, by host key. The same table also has the times at which
+        revocations and removals arrived, under their ids, which are shorter than host keys.
+        """
         self.owner = next((value for key, value in saved if key == _OWNER and len(value) == PUBLIC_SIZE), b"")
         self._is_final = any(key == _FINAL for key, _ in saved)
         self.events: list[Save] = []
@@ -83,15 +93,15 @@ class Seniority:
         return self._joined.get(key, 0) / 1000
 
     def joined_since(self, key: bytes, wall: float) -> bool:
-        """Whether a host joined at or after this Unix time. A host without a description may have."""
+        """Whether a host joined at or after this Unix time. True if its join time is unknown."""
         return self._joined.get(key, LATEST) / 1000 >= wall
 
     def is_final(self, wall: float) -> bool:
-        """Whether this host knows which host joined first."""
+        """Whether this host's order is final, so that no newcomer can precede the known hosts."""
         return self._is_final or wall * 1000 >= self._joined.get(self._own, math.inf) + FINAL_AFTER
 
     def begin_with(self, hosts: Iterable[bytes]) -> None:
-        """If the stored members have no join times, they all count as founders."""
+        """Give these stored members the join time 0, as founders, if no join times were stored at all."""
         if not self._joined:
             for key in hosts:
                 self._remember(key, 0)
@@ -104,6 +114,7 @@ class Seniority:
         return self._correct_first_start(now)
 
     def _correct_first_start(self, now: Instant) -> bool:
+        """If the clock was set during the first run, move this host's join time. Returns whether it did."""
         if self._first_start is None:
             return False
         started = now.wall - (now.mono - self._first_start.mono)
@@ -121,17 +132,17 @@ class Seniority:
         self.events.append(joined_record(_FINAL, b""))
 
     def first(self, descriptions: Mapping[bytes, Host]) -> bytes:
-        """The host that joined first, even if others have revoked it; the next host if it left
-        voluntarily."""
+        """The host that joined first. Revoked hosts count, but hosts that left voluntarily do not."""
         left = {key for key, host in descriptions.items() if host.gone}
         hosts = (key for key in self._joined if len(key) == PUBLIC_SIZE and key not in left)
         return min(hosts, key=self.rank, default=self._own)
 
     def learn(self, descriptions: Mapping[bytes, Host], members: Set[bytes], now: Instant) -> bool:
-        """Remember new hosts, and that a host has joined later than it said first.
+        """Take the join times and the owner key from the hosts' ``descriptions``. Returns whether any
+        changed.
 
-        New hosts follow only the ``members``, so an expelled host cannot move them into the far future.
-        Returns whether anything has changed.
+        A new host is put only after the ``members``, not after expelled hosts. Otherwise an expelled host
+        could claim a time in the far future, and move all new hosts there.
         """
         events_before = len(self.events)
         self._correct_first_start(now)
@@ -148,7 +159,10 @@ class Seniority:
         return len(self.events) > events_before
 
     def _learn_claim(self, key: bytes, published: bytes, earliest: int, now: Instant) -> None:
-        """Accept a host's published join time: from ``earliest`` on if it is new here, else only if later."""
+        """Accept a host's published join time.
+
+        A new host's time is raised to ``earliest`` if necessary. A known host's time can only become later.
+        """
         if published.isdigit():
             claimed = min(int(published), LATEST)
         else:  # no time was published: it joined just now, unless the cluster is still being founded
@@ -169,6 +183,7 @@ class Seniority:
         return max(int(now.wall * 1000) - FINAL_AFTER, self._after(known))
 
     def _after(self, hosts: Iterable[bytes]) -> int:
+        """The first join time after those of all these hosts."""
         return min(max((self._joined[key] for key in hosts), default=0) + 1, LATEST)
 
     def learn_action(self, statement_id: StatementId, wall: float) -> None:
@@ -186,7 +201,7 @@ class Seniority:
         return msgspec.msgpack.encode(Memory(self.owner, self._joined, int(wall * 1000)))
 
     def adopt(self, memory: bytes, wall: float) -> None:
-        """Adopt the join times from a member that has admitted this host."""
+        """Copy the table that another member's ``memory`` has returned, and make the order final."""
         try:
             received = msgspec.msgpack.decode(memory, type=Memory)
         except msgspec.MsgspecError, ValueError, RecursionError:

@@ -1,8 +1,11 @@
 """Tells a new host in which order the members joined.
 
-The new host sends a request to one member. The reply is a signed statement of the kind MEMORY, with the join
-times as that member remembers them. The new host adopts them, and its order is then final. Only hosts with a
-final order reply.
+That order decides disputes between hosts (``seniority``). A new host has not seen the others join, and cannot
+trust the join times that they claim. So it sends a request to one member. The reply is a signed statement of
+the kind MEMORY, with the join times as that member remembers them.
+
+The new host adopts these times, and its order is then *final*: no host can move ahead in it any more. Only
+hosts with a final order reply.
 """
 
 import math
@@ -20,7 +23,9 @@ from tulle.mesh.channel import Unicast
 from tulle.mesh.peername import PeerName
 
 PAUSE, MAX_PAUSE = 5.0, 80.0
-"""Seconds between two requests. The pause doubles each time, as the other host may be as new as this host."""
+"""The first and the longest pause between two requests, in seconds. The pause doubles each time, because the
+asked host may be new too, and unable to reply for some minutes.
+"""
 
 
 class SeniorityExchange:
@@ -33,7 +38,7 @@ class SeniorityExchange:
         self._asked = b""  # the key of the host that got the last request
 
     def tick(self, now: Instant, peers: Collection[PeerName]) -> None:
-        """Send a request to the first reachable source, if it is time to."""
+        """If a request is due, send it to the first of ``_sources`` that is in the topology (``peers``)."""
         if now.mono < self._ask_at:
             return
         store, view = self._store, self._store.view
@@ -66,8 +71,11 @@ class SeniorityExchange:
                 store.changed(sets=True)
 
     def _sources(self) -> list[bytes]:
-        """The hosts that this host has admitted, which have proved the password too, earliest first. For an
-        ephemeral host, its sponsors."""
+        """The keys of the hosts that may be asked, in order of preference.
+
+        An ephemeral host asks its sponsors. A permanent host asks the hosts that it has admitted itself, the
+        earliest first. These have proved the password too.
+        """
         store, own = self._store, self._store.own.public
         if (ephemeral := self._ephemeral(own)) is not None:
             return sorted(ephemeral.sponsors & store.view.present)

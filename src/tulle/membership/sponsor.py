@@ -1,9 +1,14 @@
-"""Publishes the host leases by which this permanent host, as their sponsor, makes ephemeral hosts part of the
-cluster. ``node.leases`` decides when.
+"""Publishes the leases of ephemeral hosts, as their sponsor. ``node.leases`` decides when.
 
-Each lease is a statement in one of the sponsor's numbered slots, and carries the host's own description. It
-is first *ended*, and *withdrawn* once the host's addresses are reclaimed. For that decision, each permanent
-host reports the ephemeral hosts that are *overdue* there.
+A lease is a statement in one of the sponsor's numbered slots. It includes the ephemeral host's signed
+description of itself. A lease goes through three stages:
+
+1. ``publish`` makes the ephemeral host part of the cluster.
+2. ``end`` expels the host.
+3. ``withdraw`` frees the slot, once the host's addresses are reclaimed.
+
+To agree on the removal of a host that has vanished, each permanent host also publishes a ``report`` of the
+ephemeral hosts that are *overdue* there: its last grant to them has run out.
 """
 
 from collections.abc import Callable
@@ -20,7 +25,7 @@ from tulle.mesh.peername import PeerName
 MAX_HOSTS = 2000
 """Maximum number of ephemeral hosts, so that a leaked token cannot fill a sponsor's quota of statements."""
 MAX_DESCRIPTION = 2048
-"""Bytes."""
+"""Maximum bytes of an ephemeral host's description."""
 
 
 class Sponsor:
@@ -77,7 +82,7 @@ class Sponsor:
         self._publish_if_changed(LEASE, statement_id.slot, b"")
 
     def adopt(self) -> None:
-        """Become the sponsor in place of former members."""
+        """Publish the leases of former members as this host's own, and then the ``Adoption`` that says so."""
         view = self._store.view
         for former, adoption in sorted(awaiting_adoption(self._store.statements, view.present).items()):
             for host in view.ephemeral.values():
@@ -91,11 +96,16 @@ class Sponsor:
             self._publish_if_changed(OVERDUE, b"", write(overdue))
 
     def report_of(self, key: bytes) -> Overdue:
+        """The report of the permanent host with this key; an empty report if it has published none."""
         statement = self._store.statements.all.get(StatementId(OVERDUE, key, b""))
         return (statement and read(statement, Overdue)) or Overdue()
 
     def _publish_if_changed(self, kind: int, slot: bytes, body: bytes) -> None:
-        """The version is the Unix time: after a restored backup, a counter would repeat used versions."""
+        """Publish a statement, unless this host's statement in that slot already has this body.
+
+        The version is the Unix time, because a counter would repeat used versions after a restore from a
+        backup.
+        """
         store = self._store
         current = store.statements.all.get(StatementId(kind, store.own.public, slot))
         if current is None or current.body != body:

@@ -1,8 +1,11 @@
 """Signed statements of hosts about the members of the cluster.
 
-Only its signer can create or replace a statement: of two with the same ID, the later version is valid.
-So statements merge in any order, and replayed old statements have no effect. Unknown kinds of statements are
-stored and forwarded too.
+A statement's ID is its kind, its signer's host key, and its *slot*, which says what it is about. For example,
+an admission's slot is the admitted key.
+
+Only the signer can create or replace a statement. Of two statements with the same ID, the later version is
+valid. So statements merge in any order, and replayed old statements have no effect. Unknown kinds of
+statements are stored and forwarded too.
 """
 
 from collections import Counter
@@ -28,8 +31,9 @@ MAX_BODY = {REVOCATION: 1 << 17, PASSWORD: 1 << 19, MEMORY: 1 << 22}
 
 DEFAULT_MAX_BODY = 16 * 1024
 MAX_BYTES, MAX_BYTES_EACH = 64 * 1024 * 1024, 8 * 1024 * 1024
-"""Maximum bytes of the statements of all hosts, and of each. A host has a second quota of the same size for
-its removals: they stay for ever, and must not keep it from admitting new hosts."""
+"""Maximum bytes of the statements of all hosts, and of each host. A host's removals have a separate quota of
+``MAX_BYTES_EACH``, because they are never deleted, and must not keep the host from admitting new hosts.
+"""
 
 _FORMAT = 1
 _CONTEXT = b"tulle statement 1"
@@ -124,17 +128,19 @@ class Statements:
         return list(self._by_kind.get(kind, {}).values())
 
     def is_newer(self, statement: Statement) -> bool:
-        """Whether it is later than the stored statement, or there is none."""
+        """Whether this statement is later than the stored statement with its ID, or no such one is stored."""
         old = self.all.get(statement.id)
         return old is None or statement.order > old.order
 
     def quota_used(self, statement: Statement) -> int:
-        """The bytes of its signer that count towards the same limit as this statement."""
+        """The bytes that the signer has used of this statement's quota: that for removals, or the general
+        one.
+        """
         removals = self._removal_bytes_of[statement.signer]
         return removals if statement.kind == REMOVAL else self.bytes_of.get(statement.signer, 0) - removals
 
     def without(self, statement_ids: Set[StatementId]) -> Statements:
-        """A copy without these."""
+        """A copy without the statements that have these IDs."""
         copy = Statements()
         for statement_id, statement in self.all.items():
             if statement_id not in statement_ids:
@@ -142,7 +148,7 @@ class Statements:
         return copy
 
     def put(self, statement: Statement) -> None:
-        """Store it, and remove the statement that it replaces."""
+        """Store a statement, in place of any statement with the same ID."""
         statement_id = statement.id
         self.drop(statement_id)
         self.all[statement_id] = self._by_kind.setdefault(statement_id.kind, {})[statement_id] = statement

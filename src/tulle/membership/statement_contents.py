@@ -1,8 +1,11 @@
 """The body of each kind of signed statement that hosts gossip about membership, such as an admission or a
 revocation.
 
-Lists of hosts are concatenated marks. It is infeasible to create another key with the same mark. A field
-``name`` is a peer ID.
+Besides its body, a statement has a *signer*, and a *slot* that says what it is about. The docstring of each
+body says what its slot is.
+
+A *mark* is the first 12 bytes of a host key, and it is infeasible to create another key with the same mark. A
+list of hosts is stored as their concatenated marks. A field ``name`` is a peer ID.
 """
 
 from collections.abc import Iterable, Mapping
@@ -18,15 +21,15 @@ from tulle.membership.statement import EPHEMERAL_INVITATION, REMOVAL, Statement,
 from tulle.mesh.gossip.numbers import is_peer, is_time
 
 MARK_SIZE = 12
-IDENT_SIZE = 16
+IDENT_SIZE = 16  # bytes of a password's random ID
 MAX_VALUES = 8  # entries of ``Host.values``
 MAX_VALUE = 128  # bytes of each
 MAX_TEXT = 255
 MAX_REMOVALS = 1 << 32
 CACHE_SIZE = 16_384
-"""Number of decoded statements in the cache, because all are read whenever there is a new one."""
+"""The number of decoded statements in the cache. All statements are read again whenever a new one arrives."""
 MAX_INVITATION = MAX_HOURS * 3600
-"""Seconds."""
+"""The longest life of a join token for permanent hosts, in seconds."""
 
 Marks = frozenset[bytes]
 
@@ -34,8 +37,8 @@ Marks = frozenset[bytes]
 class Host(msgspec.Struct, frozen=True, array_like=True):
     """The description of the signer; the slot is empty.
 
-    ``received`` is the digest of the revocations and password that it has received. ``gone``: it has left the
-    cluster. ``values``: see ``MembersChannel.publish``.
+    ``received``: a digest of the revocations and the password that the signer has received. ``gone``: it has
+    left the cluster. ``values``: see ``MembersChannel.publish``.
     """
 
     name: int
@@ -49,14 +52,16 @@ class Admission(msgspec.Struct, frozen=True, array_like=True):
     """The signer admits the host whose key is the slot, which has proved the password or a join token."""
 
     name: int
-    after: bytes = b""  # the marks of the hosts that were revoked before; ``knew`` is more exact
+    after: bytes = b""  # the marks of the hosts that were revoked before; read only if ``knew`` is empty
     invitation: bytes = b""  # the public key of the join token, if one was used
     knew: bytes = b""  # the ids of the valid revocations that the signer knew
     at: int = 0  # Unix time in seconds
-    removals: int = 0  # how often the host was removed
+    removals: int = 0  # how often the host was removed; the admission undoes these removals
     inviter: bytes = b""  # the key of the host that created the join token
     password_share: bytes = b""
-    """The key of the current ``Password``, encrypted for the host, which may lose its link before it asks."""
+    """The key of the current ``Password``, encrypted for the admitted host. It is included because that host
+    may lose its link before it can ask for the key.
+    """
 
 
 class Offer(msgspec.Struct, frozen=True, array_like=True):
@@ -66,7 +71,8 @@ class Offer(msgspec.Struct, frozen=True, array_like=True):
     Each host accepts it for ``seconds`` after it has received this statement, and at most until the Unix time
     ``end``. ``after`` and ``knew``: see ``Admission``.
 
-    With a ``lease`` in seconds, it is for ephemeral hosts. Its statement then has another kind.
+    With a ``lease`` in seconds, the token is for ephemeral hosts, and the statement's kind is
+    ``EPHEMERAL_INVITATION``. The slot is one of the signer's numbered slots for tokens.
     """
 
     public: bytes
@@ -79,13 +85,14 @@ class Offer(msgspec.Struct, frozen=True, array_like=True):
 
 
 class TokenEnd(msgspec.Struct, frozen=True, array_like=True):
-    """The join token with this public key was used by the host with the key ``used_by``; b"": cancelled.
+    """Ends the join token with the key ``public``. The host ``used_by`` has used it; b"": it was cancelled.
 
-    The slot is the ``Offer``'s signer followed by its slot, so this statement lasts as long as the offer. An
-    admission could not record the use, because it can be replaced, and is forgotten with its host.
+    The slot is the signer of the token's ``Offer``, followed by the offer's slot, so this statement lasts as
+    long as the offer. The admission alone could not record the use, because an admission can be replaced, and
+    is forgotten with its host.
 
-    ``revokes``: its ephemeral hosts are expelled too. The slot is then the public key, which can also be
-    the key of one ephemeral host.
+    ``revokes``: the token's ephemeral hosts are expelled too. The slot is then ``public``, which may also be
+    the host key of a single ephemeral host.
     """
 
     public: bytes
@@ -96,8 +103,9 @@ class TokenEnd(msgspec.Struct, frozen=True, array_like=True):
 class Lease(msgspec.Struct, frozen=True, array_like=True):
     """The host with this peer ID and key is an ephemeral member, with a lease of ``seconds``.
 
-    ``token``: the public key of its join token, which the host ``inviter`` created. ``description``: its own
-    ``Host`` statement. ``ended``: it is being removed. The slot is a number; an empty body frees it.
+    ``token``: the public key of its join token, which the host ``inviter`` created. ``description``: the
+    ``Host`` statement that the ephemeral host has signed. ``ended``: the host is being removed. The slot is a
+    number; an empty body frees it.
     """
 
     name: int
@@ -110,7 +118,11 @@ class Lease(msgspec.Struct, frozen=True, array_like=True):
 
 
 class OverdueHost(msgspec.Struct, frozen=True, array_like=True):
-    """``ended``: the signer will not renew its lease. ``blocks``: a digest of its IPAM ranges, if any."""
+    """An ephemeral host in an ``Overdue`` report.
+
+    ``ended``: the signer will not renew its lease. ``blocks``: a digest of its IPAM ranges; empty if it has
+    none.
+    """
 
     ended: bool
     blocks: bytes
@@ -127,9 +139,11 @@ class Overdue(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Adoption(msgspec.Struct, frozen=True, array_like=True):
-    """The signer has copied the leases of the former member whose key is the slot, which are void now.
+    """The signer has copied the leases of the former member whose key is the slot. The originals are void
+    now.
 
-    ``versions``: the sum of their versions, so that a lease that arrives late is adopted too.
+    ``versions``: the sum of the originals' versions. A lease that arrives late changes the sum, and so causes
+    another adoption.
     """
 
     versions: int
@@ -150,7 +164,8 @@ class Revocation(msgspec.Struct, frozen=True, array_like=True):
 class Removal(msgspec.Struct, frozen=True, array_like=True):
     """The host whose key is the slot has left or was removed, until a member admits it again.
 
-    ``number``: how often it was removed.
+    ``number``: how often the host was removed, including this time. ``version``: the version of the host's
+    description at that time.
 
     A removal that 0.3.3 signed has no number. It is valid until the host publishes a description with a
     version above ``version``.
@@ -163,17 +178,15 @@ class Removal(msgspec.Struct, frozen=True, array_like=True):
 class Password(msgspec.Struct, frozen=True, array_like=True):
     """A new password. The slot is empty, and the version is its generation.
 
-    ``sealed`` is the password, encrypted with a random key. ``shares`` has an entry for each member: its
-    mark, and that random key, encrypted for the member with ``public``. ``after``: the marks of the revoked
-    hosts, which get no share. ``knew``: see ``Admission``.
+    The password is encrypted with a random key, and that key is encrypted once for each member.
     """
 
-    ident: bytes
-    after: bytes
-    public: bytes
-    sealed: bytes
-    shares: bytes
-    knew: bytes = b""
+    ident: bytes  # the password's random ID
+    after: bytes  # the marks of the revoked hosts, which get no share
+    public: bytes  # the one-time public key that members need to decrypt their share
+    sealed: bytes  # the encrypted password
+    shares: bytes  # for each member: its mark, and the random key, encrypted for that member
+    knew: bytes = b""  # see ``Admission``
 
 
 def known_revocations(content: Admission | Offer | Password) -> Marks:
@@ -189,8 +202,8 @@ def write(content: msgspec.Struct) -> bytes:
 def read[T: msgspec.Struct](statement: Statement, kind: type[T]) -> T | None:
     """Decode the body of a statement; None if it is invalid, or unknown to this version.
 
-    An admission applies even with an invalid body. Otherwise, if A has admitted B and B revokes A, then A
-    could replace the body with garbage, and other hosts would no longer know B as a member.
+    An admission applies even with an invalid body. Suppose that A has admitted B, and B revokes A. A could
+    otherwise replace the admission's body with garbage, and other hosts would no longer know B as a member.
     """
     content = _decoded(statement, kind)
     if content is None and kind is Admission and len(statement.slot) == PUBLIC_SIZE:
@@ -226,7 +239,7 @@ def marks(keys: Iterable[bytes]) -> bytes:
 
 
 def action_id(statement_id: StatementId) -> bytes:
-    """Identifies a revocation or removal, with the size of a mark."""
+    """The short id of a revocation or removal. It has the size of a mark."""
     purpose = b"removal" if statement_id.kind == REMOVAL else b""
     return blake2b(purpose + statement_id.signer + statement_id.slot, digest_size=MARK_SIZE).digest()
 

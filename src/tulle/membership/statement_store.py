@@ -6,11 +6,15 @@ that joined last are dropped first. So an attacker cannot crowd out the statemen
 many keys it has.
 
 A statement's ``slot`` is what it is about, such as the admitted key. Only the latest version of each
-``StatementId`` is kept.
+``StatementId`` is kept. The type ``Keys`` is gossip's name for a set of such IDs, and has nothing to do with
+host keys.
 
-``receive`` holds a statement in ``_early`` until its signer is admitted, checks its version, quota and
-signature (``_accept``), and stores it (``put``). That discards the cached results, which are recomputed when
-they are read. Gossip's ``Keys`` are statement IDs, not host keys.
+A received statement takes three steps:
+
+1. ``receive`` holds it in ``_early`` until its signer is admitted.
+2. ``_accept`` checks its version, its signer's quota, and its signature.
+3. ``put`` stores it, and discards the cached ``sets`` and ``view``, which are computed again when they are
+   read.
 """
 
 import math
@@ -48,10 +52,12 @@ MAX_EARLY = 1000
 
 
 class StatementStore:
-    """Verifies and stores received statements, and signs and publishes this host's own. ``joins`` and
-    ``records``: see ``Seniority``.
+    """Verifies and stores received statements, and signs and publishes this host's own.
 
-    ``root``: the key from which admissions are followed, if not this host's. An ephemeral host admits nobody.
+    ``joins``: this host was launched to join other hosts. ``records`` were saved by earlier runs.
+
+    ``root``: the key from which chains of admissions are followed to find the members; by default this host's
+    key. An ephemeral host needs another root, because it admits no host.
     """
 
     def __init__(
@@ -67,7 +73,7 @@ class StatementStore:
         self._root = root or own.public
         self.rng = rng
         self.now = Instant(0.0, 0.0)
-        """The time of the last call."""
+        """The time of the last ``tick``, ``collect`` or ``merge`` of ``MembersChannel``."""
         self.outbox: list[Outgoing] = []
         self.events: list[Event] = []
         self.clean_at = math.inf
@@ -81,7 +87,7 @@ class StatementStore:
         # Caches; None: outdated.
         self._sets: MemberSets | None = None  # the admitted and the revoked keys
         self._view: View | None = None  # the sets, with names, removals and the password
-        self._encoded: list[bytes] | None = None
+        self._encoded: list[bytes] | None = None  # the result of ``encode_all``
         self._admitted: Set[bytes] = frozenset()
         """The last computed ``sets.known``. New admissions only add to it, so ``receive`` can use it without
         computing the members again."""
@@ -154,7 +160,7 @@ class StatementStore:
         return frozenset(fresh)
 
     def members_with(self, news: Sequence[Statement]) -> Set[bytes]:
-        """The members if these revocations, which are new and genuine, are stored too."""
+        """The members that would result from adding these revocations, which must be new and genuine."""
         if not news:
             return self.sets.members
         together = Statements()
@@ -178,9 +184,9 @@ class StatementStore:
 
     def put(self, statement: Statement) -> None:
         """Store a statement that is new and has a valid signature."""
-        extended = self._extended_sets(statement)  # before it is stored; saves computing all members
+        extended = self._extended_sets(statement)  # needs the state before the statement is stored
         if statement.kind == ADMISSION and statement.id in self._statements.all:
-            self._admitted = frozenset()  # only a new admission is sure to keep all keys known
+            self._admitted = frozenset()  # unlike a new admission, a replaced one might make keys unknown
         self._statements.put(statement)
         self.events.append(statement_record(statement.id, statement))
         if statement.kind in (REVOCATION, REMOVAL):
@@ -192,7 +198,10 @@ class StatementStore:
             self._drop_all_of(most_junior_signer)
 
     def _extended_sets(self, statement: Statement) -> MemberSets | None:
-        """The members after a new admission that concerns only its own host. None: compute them all."""
+        """A shortcut for the common case of a new admission: the cached sets with the admitted key added.
+
+        Returns None if the statement may have further effects, so that all members must be computed again.
+        """
         sets, stored, key = self._sets, self._statements, statement.slot
         is_new_admission = statement.kind == ADMISSION and statement.id not in stored.all
         if sets is None or not is_new_admission or self.of(REVOCATION):
@@ -221,7 +230,7 @@ class StatementStore:
         self.outbox.append(Broadcast(frozenset((statement.id,))))
 
     def next_version(self, statement_id: StatementId) -> int:
-        """The version for the next statement there."""
+        """The version for the next statement with this ID."""
         old = self._statements.all.get(statement_id)
         return 1 if old is None else old.version + 1
 
@@ -232,11 +241,10 @@ class StatementStore:
             self._sets = None
 
     def clean(self) -> None:
-        """Forget passwords that a later password has replaced, and removed hosts that no other member depends
-        on.
+        """Forget replaced passwords, and the statements of removed hosts that no other member depends on.
 
-        What remains of a removed host is its removal, so it cannot return unnoticed. This waits for a day,
-        because a compromised host may have removed it.
+        The removal itself is kept, so that the host cannot return unnoticed. A host is forgotten only a day
+        after its removal, because a compromised host may have removed it, and that can be undone.
         """
         for statement in self.of(PASSWORD):
             if self._is_old_password(statement):
@@ -290,7 +298,7 @@ class StatementStore:
         return encode(known[statement_id] for statement_id in sorted(known.keys() & keys))
 
     def known(self, statements: Iterable[Statement]) -> Keys:
-        """The IDs of these statements under which this host stores a statement."""
+        """The IDs of these statements, as far as this host stores any version of them."""
         return frozenset(self._statements.all.keys() & {statement.id for statement in statements})
 
     def _is_old_password(self, statement: Statement) -> bool:

@@ -26,16 +26,17 @@ def is_comment(line: str) -> bool:
 
 
 def why_guessable(password: str) -> str:
-    """The warning for a password that is in use; "" if it looks intended."""
+    """The warning if a password in use looks like a comment or a reference; otherwise ""."""
     if is_comment(password):
         return COMMENT_AS_PASSWORD
     return REFERENCE_AS_PASSWORD if is_unexpanded(password) else ""
 
 
 def new_password(data: bytes, origin: str) -> str:
-    """The password in the first line of a file or a Secret, which no cluster uses yet. Raises UserError.
+    """Read a new password from the first line of ``data``. Raises UserError if it is empty or guessable.
 
-    A password that is in use must keep its bytes, and so does not pass through here.
+    ``origin`` names the file or Kubernetes Secret, for messages. Do not use this for a password that a
+    cluster already has, whose bytes must stay as they are.
     """
     try:
         password, _, rest = decode(data).partition("\n")

@@ -52,8 +52,8 @@ class Membership(Protocol):
     def evidence(self, key: bytes) -> bytes:
         """Statements that prove to the host with this key that this host is a member; at most 32 KB.
 
-        The other host may not have received this host's admission yet, or it may have received a revocation
-        by a host that is revoked itself. b"" for unknown and revoked hosts.
+        The other host may need them because it has not received this host's admission yet, or because it
+        believes a revocation whose author is revoked too. Unknown and revoked hosts get b"".
         """
 
     def revocation(self, key: bytes) -> bytes:

@@ -1,8 +1,10 @@
 """Proves that both ends know the same password, without revealing it (SPAKE2).
 
-An attacker can test one guess with each exchange, and none with a recording. The protocol comes from the
-``spake2`` package, whose arithmetic in Python takes 70 ms, and the time depends on the secrets. So libsodium
-is used here, which takes 2 ms in constant time.
+An attacker can test one guess with each exchange, and none with a recording.
+
+The protocol comes from the ``spake2`` package. That package's curve arithmetic is written in Python, takes 70
+ms, and its timing depends on the secrets. So ``_Group`` replaces it with libsodium's arithmetic, which takes
+2 ms in constant time.
 """
 
 from collections.abc import Callable
@@ -32,7 +34,7 @@ def _scalar(number: int) -> bytes:
 
 
 class _Point:
-    """A point of the curve, as the package expects it."""
+    """A point of the curve, with the methods that the ``spake2`` package expects."""
 
     def __init__(self, data: bytes) -> None:
         self._data = data
@@ -77,7 +79,10 @@ _PARAMETERS = _Params(_Group())
 
 
 class PasswordExchange:
-    """One end. ``secret``: random bytes for this connection; ``context``: must be the same at both ends."""
+    """One end of the exchange: send ``message``, and pass the other end's message to ``finish``.
+
+    ``secret``: random bytes for this connection. ``context`` must be the same at both ends.
+    """
 
     def __init__(self, outbound: bool, password: bytes, context: bytes, secret: bytes) -> None:
         kind = SPAKE2_A if outbound else SPAKE2_B

@@ -1,12 +1,13 @@
-"""The protocol of one connection of a host with a key, without I/O.
+"""The protocol of one mesh connection in an encrypted cluster, without I/O.
 
-Both ends send "weave", the lowest and highest supported version, and a public key. Weave Net reads this as
-version 2. If the other end supports only version 2, ``WeaveSession`` is used. Otherwise the hosts
-authenticate each other (``Handshake``). The messages after that are the same in both versions.
+Each end first sends a *hello*: "weave", its lowest and highest protocol version, and a public key. Weave Net
+accepts this hello as version 2. If the other end supports only version 2, ``WeaveSession`` takes over.
+Otherwise both use version 3, and authenticate each other by their host keys (``Handshake``). The messages
+after that are the same in both versions.
 
-In version 2, each end sends a message that is encrypted with the password, and this allows an attacker to
-test guesses. Weave Net sends it immediately. This end first waits for the message of the
-other end, so it sends nothing to hosts that do not know the password.
+In version 2, each end sends a message that is encrypted with the password, against which an attacker can test
+guesses. Weave Net sends that message immediately. tulle first waits for the other end's message, so it sends
+nothing to a host that does not know the password.
 """
 
 from collections.abc import Callable, Mapping
@@ -65,8 +66,9 @@ class HostKeySession:
 
     It implements ``tulle.mesh.wire_protocol.Session``. ``private_key``: 32 random bytes for this connection.
 
-    ``features`` are the key-value pairs that each end sends first after the handshake. A ``QUERY`` is a
-    connection that only reads the other end's features. Its own have no "Name", so it passes ``name``.
+    ``features`` are the key-value pairs that each end sends first after the handshake. They normally include
+    this host's peer ID as "Name". A connection that only reads the other end's features sends the feature
+    ``QUERY`` instead, and must pass the peer ID as ``name``.
     """
 
     dialect = "weave"
@@ -81,7 +83,7 @@ class HostKeySession:
         allows_weave_net: bool = True,
     ) -> None:
         self._allows_weave_net = allows_weave_net
-        self._is_weave_net = False  # tulle uses Weave Net's handshake only without a password
+        self._is_weave_net = False  # the other end has a password, but offers only version 2
         self._outbound = outbound
         self._features = features
         self._name = name or parse_name(features["Name"])
@@ -97,7 +99,7 @@ class HostKeySession:
 
     @property
     def session_key(self) -> bytes | None:
-        """See ``Session``. The other end has proved that it has the secret."""
+        """The secret for the sleeve's path; None until the other end has proved that it shares the keys."""
         if isinstance(self._stream, weave.WeaveSession):
             return self._stream.session_key
         is_proved = self._stream is not None and self._stream.has_features  # we could decrypt its features
@@ -166,7 +168,7 @@ class HostKeySession:
         has_no_password = len(start) > _FLAG and start[_FLAG] != 1
         self._is_weave_net = is_older and not (is_other_protocol or has_no_password)
         if self._is_weave_net and not self._allows_weave_net:
-            # Until then, it may be a host without a password, which gets another error.
+            # Wait for the password flag, because a host without a password gets another error.
             if len(start) > _FLAG:
                 raise BadMessage(WEAVE_NET_REFUSED)
         elif is_other_protocol or is_older or has_no_password:
@@ -225,11 +227,13 @@ class HostKeySession:
         return heard
 
     def _is_query(self, features: Features) -> bool:
-        """The mesh closes such a connection, so its peer needs no check."""
+        """Whether the peer only asks for our features. The mesh then closes the connection, so the peer needs
+        no check.
+        """
         return QUERY in features.values and not self._outbound
 
     def _check_and_admit(self, text: str) -> None:
-        """Check the name in the features, and admit the host if it is not a member yet."""
+        """Check the peer ID in the peer's features (``text``), and admit the peer if it is no member yet."""
         if self._handshake is None:
             self._check_old_peer(text)
             return
