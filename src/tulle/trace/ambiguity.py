@@ -1,7 +1,8 @@
 """Lets ``tulle trace`` handle names that several networks have, such as ``web`` and ``db`` in two Compose
 projects.
 
-A trace must not take the ``web`` of one project and the ``db`` of another for a pair to be connected.
+If a trace picked the ``web`` of one project and the ``db`` of the other, it would wrongly advise the user to
+connect them. These functions make the results and notes for such cases.
 """
 
 from collections.abc import Sequence
@@ -10,11 +11,15 @@ from tulle.trace.facts import Location, Step, Trace
 
 
 def share_network(starts: Sequence[Location], ends: Sequence[Location]) -> bool:
+    """Whether any candidate for the source is on one network with any candidate for the destination."""
     return any(start.network == end.network for start in starts for end in ends)
 
 
 def not_on_network(start: Location, name: str, elsewhere: Location) -> Trace:
-    """``start`` finds no container with this DNS name. ``elsewhere`` has it on another network."""
+    """The result if no container on the network of ``start`` has the DNS name ``name``.
+
+    ``elsewhere``: a container that has this name on another network.
+    """
     step = Step(
         location=name,
         detail="",
@@ -27,7 +32,9 @@ def not_on_network(start: Location, name: str, elsewhere: Location) -> Trace:
 
 
 def _advice(start: Location, name: str, elsewhere: Location) -> str:
-    """Another project's container is never advised: it may be the database of production or of staging."""
+    """What to do. It never advises connecting to another Compose project's container, which may be the
+    database of production or of staging.
+    """
     if start.project and elsewhere.project and start.project != elsewhere.project:
         return (
             f"start the service {name} in the project {start.project}, on the host that has its data;"
@@ -40,7 +47,11 @@ def _advice(start: Location, name: str, elsewhere: Location) -> str:
 
 
 def other_meanings(name: str, chosen: Location, candidates: Sequence[Location]) -> list[Step]:
-    """A note if containers that are not on the network of the ``chosen`` container have the same name."""
+    """A note that the source's ``name`` is ambiguous; an empty list if it is not.
+
+    ``candidates``: all locations with that name. The name is ambiguous if one of these containers is not on
+    the network of the ``chosen`` container.
+    """
     replicas = {
         (location.peer, location.container) for location in candidates if location.network == chosen.network
     }

@@ -1,5 +1,8 @@
 """Turns the facts of a ``tulle trace`` into its result, if it begins or ends outside the container networks:
 at an external client, a VPN client, a host, or behind an egress gateway.
+
+Each public function handles one such case, and returns the whole ``Trace`` or some of its steps. A step is
+one line of the output. ``end.step`` makes a step about one end, and ``hosts`` the steps between the hosts.
 """
 
 from collections.abc import Iterator, Mapping, Sequence
@@ -41,14 +44,17 @@ def _how_to_publish(end: Location, port: str) -> str:
 
 
 def to_underlay_address(start: Location, address: str, host: str, egress: Sequence[Step]) -> Trace:
-    """The result if the destination is a host's ordinary address. ``egress``: the steps up to the gateway."""
+    """The result if the destination is a host's underlay address.
+
+    ``egress``: the steps from the source to its egress gateway, if it has one.
+    """
     text = f"is the ordinary address of {host}, outside the container networks, so the path is not tested"
     step = Step(location=address, detail="", status="unknown", text=text)
     return Trace(reached=False, steps=[*egress, step], start=start)
 
 
 def from_underlay_address(address: str, host: str, trace: Trace) -> Trace:
-    """The trace from an external client, with a note that its address is a host's."""
+    """Add a note to the ``trace`` from an external client, whose ``address`` belongs to one of the hosts."""
     text = f"is the ordinary address of {host}, so it is traced as an external client"
     advice = f"to trace from the processes on {host}, specify its name instead"
     note = Step(location=address, detail="", status="note", text=text, advice=advice)
@@ -56,7 +62,11 @@ def from_underlay_address(address: str, host: str, trace: Trace) -> Trace:
 
 
 def in_firewall(host: str, dropped: Sequence[Dropped], has_failed: bool = False) -> list[Step]:
-    """What a host's firewall drops. Unless the trace's own packets have failed, it may be other traffic."""
+    """A step for each kind of traffic that a host's firewall drops.
+
+    A drop that the administrator may intend is only a note, because it may concern other traffic. It is a
+    problem if the trace's own packets got no reply (``has_failed``).
+    """
     return [
         Step(
             location=host,
@@ -72,8 +82,11 @@ def in_firewall(host: str, dropped: Sequence[Dropped], has_failed: bool = False)
 def through_port(
     client: str, port: str, by_host: Mapping[str, IngressState | str], ends: Sequence[tuple[End, int]]
 ) -> Trace:
-    """From an external client through a published port, such as "443/tcp". ``by_host``: its state on each
-    host, or why that is unknown. ``ends``: the backends, each with its own port."""
+    """The result from an external client through a published port, such as "443/tcp".
+
+    ``by_host``: the port's state on each host, or a text that says why it is unknown. ``ends``: each backend,
+    with the port on which it listens.
+    """
     udp = "/udp" in port
     at_backends = [_port_step(end, own_port, udp, ipv6=":" in client) for end, own_port in ends]
     # Hosts test the port from their own addresses, which a policy may refuse while it allows the client.
@@ -119,6 +132,7 @@ def _ingress(host: str, client: str, port: str, found: IngressState | str, has_p
 
 
 def _port_step(end: End, port: int, udp: bool, ipv6: bool = False) -> Step:
+    """The step for a container's port, from what its host reports about the socket and the policy."""
     what, interface = f"{'UDP ' * udp}port {port}", end.interface or Interface()
     if end.refusal is not None:
         return end.refusal
@@ -144,7 +158,11 @@ def _port_step(end: End, port: int, udp: bool, ipv6: bool = False) -> Step:
 
 
 def from_vpn_client(client: Location, gateways: Sequence[str], path: TracedPath) -> Trace:
-    """From a VPN client. The client's ``host`` is the VPN endpoint in use, where the path begins."""
+    """The result from a VPN client. No packets are sent.
+
+    ``client.host`` is the VPN endpoint that the client uses, where ``path`` begins; "" if the client is not
+    connected. ``gateways``: the hosts that it can use as VPN endpoints.
+    """
     here, end = End(client), path.end
     if not client.host:
         advice = f"turn its tunnel on; it must reach the UDP port of {' or '.join(gateways)}"
@@ -165,7 +183,7 @@ def from_vpn_client(client: Location, gateways: Sequence[str], path: TracedPath)
 
 
 def isolated(path: TracedPath) -> Trace:
-    """From a process on a host, to a container of an isolated network."""
+    """The result from a process on a host to a container on an isolated network that it cannot reach."""
     text = f"is on the network {path.end.location.network}, so hosts reach it only through published ports"
     protocol = "udp" if path.udp else "tcp"
     publish = _how_to_publish(path.end.location, f"{path.port}/{protocol}" if path.port else "")
@@ -174,7 +192,7 @@ def isolated(path: TracedPath) -> Trace:
 
 
 def from_host(path: TracedPath) -> Trace:
-    """From a process on a host without an address in the network, to a container."""
+    """The result from a process on a host that has no address in the destination container's network."""
     start, end, replies = path.start, path.end, path.replies or Replies()
     scope = "its own containers" if end.location.network else "the shared network"
     steps = [start.step("ok", f"reaches {scope} without `tulle daemon expose`"), *hosts(path)]
@@ -201,7 +219,7 @@ def from_host(path: TracedPath) -> Trace:
 def through_gateway(
     start: Location, address: str, found: EgressChoice, hops: Sequence[Hop]
 ) -> Iterator[Step]:
-    """From a container to an address for which a gateway is set. No packets are sent there."""
+    """The steps from a container to an external address that has an egress gateway. No packets are sent."""
     here = End(start)
     if found.bypass:
         text = f"does not use the gateway for {address}: {found.bypass}"

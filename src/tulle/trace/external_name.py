@@ -7,8 +7,9 @@ from tulle.trace.path import End
 
 
 def external_name(start: Location, name: str, found: DnsAnswer, path: Sequence[Step] = ()) -> Trace:
-    """The destination is an external DNS name, so only DNS is tested. ``path``: the steps through an
-    egress gateway, if there is one.
+    """The result for a DNS name outside the cluster. Only the lookup is tested, so it is never ``reached``.
+
+    ``found``: the answer that the source got. ``path``: the steps through an egress gateway, if there is one.
     """
     here = End(start)
     if found.addresses:
@@ -23,7 +24,7 @@ def external_name(start: Location, name: str, found: DnsAnswer, path: Sequence[S
     else:
         outcome = "does not exist" if found.answered else "gets no answer from DNS"
         steps = [here.step("problem", f"the name {name} {outcome}", f"ask another DNS server about {name}")]
-    if not found.addresses:  # the query is egress too
+    if not found.addresses:  # the DNS query leaves the cluster too, so these steps may explain its failure
         steps += path
     return Trace(reached=False, steps=steps, start=start)
 
@@ -34,5 +35,8 @@ def silent_servers_text(found: DnsAnswer) -> str:
 
 
 def resolv_conf_advice(start: Location) -> str:
-    """The advice for a silent DNS server. Engines copy the host's servers only when a container starts."""
+    """The advice if a host's DNS server does not answer.
+
+    It includes a restart, because engines copy the host's servers into a container only when it starts.
+    """
     return f"correct /etc/resolv.conf on {start.host}, and then restart the containers there"

@@ -25,7 +25,7 @@ class _Leg(NamedTuple):
 
 
 def where_lost(path: TracedPath) -> Step:
-    """The failure at the hop after the last sighting."""
+    """The step that says where the packets stop, on their way to the destination or on the way back."""
     start, end = path.start.seen, path.end.seen
     if start is None or end is None:
         return path.step("unknown", "no answer comes, and where the packets stop cannot be seen")

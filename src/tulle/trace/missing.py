@@ -7,11 +7,11 @@ from tulle.trace.facts import Found, Hop, Status, Step, Trace
 
 
 def missing(text: str, found: Found, hops: Sequence[Hop], similar: Sequence[str] = ()) -> Trace:
-    """No reachable host has a container called ``text``. ``hops`` are the paths to other hosts, which may
-    have it.
+    """The result if no reachable host has a container called ``text``.
 
-    ``found``: the result of the search, with the reason if a host knows one. ``similar``: names that the
-    user may have meant.
+    ``found``: the result of the search, with the reason if a host knows one. ``hops``: the paths to the other
+    hosts. The broken ones are listed, because the container may be on such a host. ``similar``: names that
+    the user may have meant.
     """
     problem, advice = found.problem, found.advice
     if not problem and parse_ip_address(text) is not None:

@@ -28,7 +28,8 @@ from tulle.trace.facts import (
 
 @dataclass(frozen=True)
 class Silence:
-    """Why a host did not respond to the trace's requests, for example as it runs Weave Net, and what to do.
+    """Why a host's daemon did not respond to the trace's requests, such as that it runs Weave Net, and what
+    to do.
 
     ``is_complete``: nothing at all came back from the host.
     """
@@ -75,7 +76,7 @@ class End:
 
     @property
     def refusal(self) -> Step | None:
-        """The step that says that its allow rules reject the other end; None if they allow it."""
+        """The step that reports that this end's allow rules reject the other end; None if they allow it."""
         if self.interface is None or not self.interface.needs_rule:
             return None
         rules, missing = self.interface.rules, self.interface.needs_rule  # as text, such as "web:5432"
@@ -93,7 +94,7 @@ class End:
 
     @property
     def engine(self) -> str:
-        """The command of its engine: "podman", "docker" or ""."""
+        """The command of this container's engine: "podman", "docker", or "" for neither."""
         return self.location.engine or ("docker" if is_engine_id(self.location.container) else "")
 
 
@@ -125,7 +126,9 @@ class TracedPath:
     drops: Mapping[str, Sequence[str]] = field(default_factory=dict)
     """By host: the firewall chains that may drop packets, if the hosts do not reach each other directly."""
     join: str = ""
-    """The next command that puts both ends on one network (see ``joining``), if an engine has reported it."""
+    """The next command to run so that both ends are on one network, if an engine has reported one.
+    ``joining`` says which end it concerns.
+    """
 
     @property
     def ends(self) -> tuple[tuple[End, End], tuple[End, End]]:
@@ -142,13 +145,16 @@ class TracedPath:
 
     @property
     def is_split(self) -> bool:
-        """Whether the ends are kept apart by two networks that have one name."""
+        """Whether the ends are kept apart because they are on two networks that have the same name."""
         start, end = self.start.location.network_id, self.end.location.network_id
         return self.on_one_network and bool(start and end) and start != end and not self.answered
 
     @property
     def joining(self) -> tuple[End, str]:
-        """The end to connect to the other end's network, and that network. A host cannot be connected."""
+        """For ends on different networks: which end the user should connect, and to which network.
+
+        That is never a host, because a host cannot be connected to a network.
+        """
         start, end = self.start, self.end
         if end.location.is_host or (end.location.network and not start.location.is_host):
             return start, end.location.network
@@ -177,7 +183,7 @@ class TracedPath:
 
     @property
     def is_clear(self) -> bool:
-        """Whether the diagnosis is clear, good or bad, so that no packets need to be captured."""
+        """Whether the probes show a success or the cause of a failure, so that no capture is needed."""
         answer = self.replies.port if self.replies is not None and self.port is not None else ""
         is_dropped = answer == "silent" and not self.udp  # TCP always replies, unless a firewall drops it
         is_blocked = is_dropped or (answer == "closed" and self.port_use == "open")  # rejected, but listening
@@ -192,8 +198,11 @@ class TracedPath:
 
     @property
     def is_resolved(self) -> bool:
-        """Whether the name that the user gave resolves to the destination, or to other containers because the
-        destination is not ready or drained."""
+        """Whether DNS works as expected for the name that the user gave; True if no name was looked up.
+
+        The name must resolve to the destination. If the destination is not ready or is drained, it may
+        resolve to other containers instead.
+        """
         if not self.wanted_name or self.names is None or not self.names.server:
             return True
         resolved, end = self.names.addresses, self.end.location
@@ -207,7 +216,7 @@ class TracedPath:
 
     @property
     def port_is_open(self) -> bool:
-        """Whether the port responds. A UDP port need not, if a process listens on it."""
+        """Whether the port has replied. A UDP port is open even without a reply, if a process listens."""
         state = "" if self.replies is None or self.returned else self.replies.port
         return state == "open" or (self.udp and state == "silent" and self.port_use == "open")
 

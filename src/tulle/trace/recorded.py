@@ -1,6 +1,7 @@
 """Finds the ends of a trace in the gossiped records of containers.
 
-The records also have what no host reports on request: stopped containers, and unreachable hosts' containers.
+A trace normally asks the hosts for their containers. The records also have the containers that this does not
+find: stopped containers, and containers on unreachable hosts.
 """
 
 from collections.abc import Callable, Sequence
@@ -10,11 +11,14 @@ from tulle.resources.containers.record import ContainerRecord, EndpointRecord
 from tulle.trace.facts import Location, Step, Trace
 
 MAX_STOPPED = 3
-"""The stopped containers that one trace lists."""
+"""The maximum number of stopped containers that one trace lists."""
 
 
 class RecordedContainers:
-    """``host_name`` returns the name that users see of a host."""
+    """Searches the ``records`` for the ``text`` that a user has given for one end of a trace.
+
+    ``host_name`` returns the name under which users know a host.
+    """
 
     def __init__(self, records: Sequence[ContainerRecord], host_name: Callable[[PeerName], str]) -> None:
         self._records, self._host_name = records, host_name
@@ -24,16 +28,22 @@ class RecordedContainers:
         return [at for record in self._records if record.runs for at in self._locations(record, text)]
 
     def stopped(self, text: str) -> Trace | None:
-        """The result for an end that only stopped containers match; None if there are none."""
+        """The result that lists the stopped containers that match ``text``; None if there are none."""
         matches = [record for record in self._records if not record.runs and self._locations(record, text)]
         return self._not_running(text, matches, None) if matches else None
 
     def in_own_project(self, starts: Sequence[Location], text: str) -> list[Location] | Trace:
-        """The running containers with this name in the Compose project of the source, or the result if that
-        project has only stopped ones. ``starts`` can be in several projects, if their name is ambiguous.
+        """Search for the destination ``text`` in the Compose project of the source.
+
+        Returns the locations of the running matches, which may be none. If only stopped containers match, it
+        returns the finished ``Trace`` that reports them.
+
+        ``starts``: the candidates for the source. They can be in several projects, if the source's name is
+        ambiguous.
         """
         running, stopped = [], []
-        # A second copy runs without DNS names, so no client connects to it.
+        # A second copy is a container whose service has its data on another host. It runs without DNS names,
+        # so no client connects to it.
         records = [record for record in self._records if not (record.runs and record.is_second_copy)]
         for project in dict.fromkeys(filter(None, map(self._project_at, starts))):
             own = [each for each in records if each.project == project and self._locations(each, text)]
@@ -50,7 +60,10 @@ class RecordedContainers:
         return ""
 
     def _locations(self, record: ContainerRecord, text: str) -> list[Location]:
-        """An address matches one location, and a container's or service's name all of them."""
+        """The locations of a container that match ``text``.
+
+        An address matches one location, and the container's or service's name matches all its locations.
+        """
         is_named = text in (record.name, record.id, record.service if not record.is_one_off else "")
         return [
             Location(
@@ -70,6 +83,7 @@ class RecordedContainers:
         ]
 
     def _not_running(self, text: str, records: Sequence[ContainerRecord], start: Location | None) -> Trace:
+        """The result that lists these stopped containers, each with the command that starts it."""
         steps = []
         for record in sorted(records, key=lambda record: record.is_second_copy)[:MAX_STOPPED]:
             name, host = record.display_name, self._host_name(record.host)
