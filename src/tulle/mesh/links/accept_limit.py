@@ -1,8 +1,11 @@
 """Limits the rate of new inbound connections, so that their handshakes cost little CPU time.
 
-All hosts share one bucket of 60 tokens. Any host may take the top 20, only hosts that connect rarely the next
-20, and only the known hosts among those the last 20. So a host that connects often cannot starve the others,
-and many unknown hosts together cannot starve known hosts.
+Each connection takes a token from one shared bucket of 60. The emptier the bucket, the fewer hosts may use
+it:
+
+- The first 20 tokens are for any host.
+- The next 20 are only for hosts that connect rarely. So a host that connects often cannot starve the others.
+- The last 20 are only for known hosts that connect rarely. So many unknown hosts cannot starve known hosts.
 """
 
 from collections.abc import Callable
@@ -12,14 +15,15 @@ from tulle.mesh.token_bucket import TokenBucket
 PER_SECOND = 20
 BURST = 20
 _FOR_RARE, _FOR_KNOWN = 2 * BURST, BURST
-"""The tokens that are reserved for hosts that connect rarely, and of these, for known hosts."""
+"""The levels of the shared bucket below which only rare sources, and only known rare sources, get a token."""
 
 RARE_BURST = 10
 RARE_PER_SECOND = 1
 """A source that connects more often than this is not rare."""
 
 _MAX_SOURCES = 512
-"""More than can connect before the bucket of the first one is full again, so nothing is forgotten."""
+"""The number of sources whose rate is remembered. By the time that so many others have connected, the oldest
+source's bucket is full again, so forgetting it changes nothing."""
 
 
 class AcceptLimit:
@@ -30,18 +34,19 @@ class AcceptLimit:
         self._sources: dict[str, TokenBucket] = {}
 
     def take(self, source: str, is_known: Callable[[], bool], mono: float) -> bool:
-        """Whether this source may connect now."""
-        own = self._sources.get(source) or TokenBucket(RARE_BURST, RARE_PER_SECOND)
+        """Whether this source may connect now. If so, it takes a token. ``is_known``: it is a cluster
+        host."""
+        source_bucket = self._sources.get(source) or TokenBucket(RARE_BURST, RARE_PER_SECOND)
         if not self._has_more_than(_FOR_RARE, mono):
-            is_rare = own.ready_at(mono) <= mono
+            is_rare = source_bucket.ready_at(mono) <= mono
             if not is_rare or not self._has_more_than(0, mono):
                 return False
             if not self._has_more_than(_FOR_KNOWN, mono) and not is_known():
                 return False
         self._all.take(mono)
-        own.take(mono)
+        source_bucket.take(mono)
         self._sources.pop(source, None)
-        self._sources[source] = own
+        self._sources[source] = source_bucket
         if len(self._sources) > _MAX_SOURCES:
             del self._sources[next(iter(self._sources))]
         return True

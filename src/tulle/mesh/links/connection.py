@@ -1,27 +1,28 @@
-"""The state machine of one TCP connection, without I/O.
+"""The state machine of one TCP connection between two daemons, without I/O.
 
     HANDSHAKE --features--> DUPLICATE or PENDING <--set_established--> ESTABLISHED
         |                       |          |                                |
         +-----------------------+----------+--------> closed <--------------+
 
-- HANDSHAKE: for ten seconds at most.
+- HANDSHAKE: the ends exchange their features, for ten seconds at most.
 - PENDING: this connection is the link to its peer. Gossip flows, and the transports test their paths.
 - ESTABLISHED: container frames flow too.
 - DUPLICATE: the handshake succeeded, but there is already a link to the same peer, and it is preferred. The
-  end that dialled closes the duplicate. The other end waits a moment. If the duplicate stays open, then
-  the dialling end has lost the preferred link, and the duplicate replaces it.
+  end that dialled closes the duplicate. The other end waits a moment. If the duplicate stays open, then the
+  dialling end has lost the preferred link, and the duplicate replaces it.
 
-A duplicate has a *name conflict* if its peer has the same peer ID as the peer of the link, but is another
-process. Either the peer was restarted, or two hosts have the same ID. The duplicate replaces the link if the
-old process no longer replies, and is refused otherwise.
+A duplicate has a *name conflict* if it comes from another process than the link, although both have the same
+peer ID. Either the peer has restarted, or two hosts have the same ID. The duplicate replaces the link if the
+old process no longer replies. Otherwise one of the two is refused.
 
-Liveness is separate from these states. A link is ``silent`` if a ``probe`` gets no reply in time. Then:
+Liveness is separate from these states. ``Liveness`` calls ``probe`` to request a heartbeat, and may set a
+``may_`` flag for what it suspects. The link becomes ``silent`` if the reply is overdue, with these effects:
 
     silent                      the link is ``stale``: its peer is dialled at other addresses
     silent and may_hang         the link also ``hangs``: routes avoid it
-    silent and may_be_dropped   its own address is dialled again too
+    silent and may_be_dropped   the link's own address is dialled again too
 
-``Liveness`` sets the two ``may_`` flags when it probes, and clears all three flags when data arrives.
+``Liveness`` clears all three flags when data arrives.
 """
 
 import math
@@ -38,8 +39,8 @@ from tulle.mesh.views import LinkState, LinkView
 from tulle.mesh.wire_protocol import Features, Heartbeat, HeartbeatRequest, KeyExchange, Message, Session
 
 HANDSHAKE_SECONDS = 10.0
-HEARTBEAT_SECONDS = 30.0
-TIMEOUT_SECONDS = 60.0
+HEARTBEAT_SECONDS = 30.0  # between two heartbeats on a link
+TIMEOUT_SECONDS = 60.0  # a link without any data for this long is closed
 EXTRA_SECONDS = 5.0
 """Additional time for a peer if this daemon itself was late, because the reply may be waiting unread."""
 
@@ -59,6 +60,8 @@ MAX_DEFERRED_BYTES = 4 * 1024 * 1024
 
 
 class Link:
+    """One TCP connection in any state. It is the link to its peer only while it ``is_up``."""
+
     def __init__(
         self,
         link: LinkId,
@@ -92,7 +95,8 @@ class Link:
         self.state = LinkState.HANDSHAKE
         self.up_since = math.inf  # when it became the link
         self.replaces: PeerHello | None = None
-        """The handshake of the link that this link has replaced, and on which updates may have been lost."""
+        """The hello of the older link that this link has replaced, if any. Gossip may have been lost
+        there."""
         self.is_forgotten = False  # a user has run ``host forget`` for the peer since this link came up
         self.name_conflict = False
         self._deferred: list[Message] = []  # received during the name conflict
@@ -139,11 +143,13 @@ class Link:
 
     @property
     def awaits_reply(self) -> bool:
+        """Whether a ``probe`` is unanswered, overdue or not."""
         return self.silent or self._silent_at < math.inf
 
     @property
     def hangs(self) -> bool:
-        """Whether routes must avoid this link, because the other end forwards by outdated tables."""
+        """Whether routes must avoid this link: the peer's daemon hangs, so its kernel's tables are
+        outdated."""
         return self.may_hang and self.silent
 
     @property
@@ -201,8 +207,8 @@ class Link:
     def set_established(self, established: bool) -> None:
         """Record whether container frames pass."""
         self.state = LinkState.ESTABLISHED if established else LinkState.PENDING
-        # If frames stop too, the underlay has failed, and the daemon does not hang. Otherwise routes would
-        # still avoid the link when frames pass again, because TCP recovers later than they do.
+        # If frames stop too, the cause is the underlay and not a hung daemon, so clear ``may_hang``. TCP
+        # recovers later than the frames do, and the flag would make routes avoid the working link until then.
         self.may_hang &= established
 
     def probe(self, now: Instant, seconds: float, extra_silence: float = 0.0) -> None:

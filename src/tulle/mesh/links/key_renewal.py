@@ -1,8 +1,10 @@
 """Replaces the keys of a TCP connection or a sleeve path by a new key exchange (X25519), without a pause.
 
-Each end renews the key with which it sends. It sends a request with a new public key. The other end replies
-with its own new public key, and from then on accepts the new secret beside the old one. The first end
-switches when the reply arrives. So nothing is lost, however late either message is.
+Each end renews the key with which it sends. Between the ends A and B:
+
+1. A sends a request with a new public key.
+2. B replies with its own new public key, and from then on accepts both the old and the new secret.
+3. A switches to the new secret when the reply arrives. So no data is lost, however late either message is.
 
 The messages accompany heartbeats and probes, so the current keys authenticate them, and they need no timer.
 """
@@ -26,7 +28,7 @@ _REQUEST, _REPLY = 1, 2
 _MESSAGE = struct.Struct(">BQ32s")
 """The kind, the number of the exchange, and a public key."""
 _PURPOSE = b"tulle key renewal 1"
-_STEPS = 1 << 16
+_STEPS = 1 << 16  # the number of different times that ``renewal_time`` can choose
 
 
 def renewal_time(now: float, random_number: int) -> float:
@@ -47,13 +49,13 @@ class KeyRenewal:
         self._due = due
         self._own_number = self._peer_number = 0  # of each end's latest exchange
         self._private = self._request = b""
-        """Empty unless a request is open."""
+        """The private key and the bytes of our unanswered request; empty if there is none."""
         self._reply = b""
         """The reply to the peer's latest request. A repeated request must get the same reply."""
         self._owes_reply = False
 
     def messages(self, now: float) -> list[bytes]:
-        """What to send now."""
+        """The messages to send now: a reply that we owe, and our request if a renewal or its retry is due."""
         messages = [self._reply] if self._owes_reply else []
         self._owes_reply = False
         if now >= self._due:

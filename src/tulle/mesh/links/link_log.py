@@ -1,4 +1,8 @@
-"""Logs connections and their ends. A refused host retries for ever, so repetitions get the debug level."""
+"""Logs when mesh connections open and close.
+
+A refused host retries for ever. So a failure is logged at the info level only the first time, and its
+repetitions at the debug level.
+"""
 
 from collections.abc import Callable
 from typing import NamedTuple
@@ -14,7 +18,8 @@ from tulle.mesh.views import DialFailure
 
 MAX_REMEMBERED = 256
 _UNAUTHENTICATED_LINES = 20, 1 / 60
-"""Burst, and log lines per second, about inbound handshakes that fail. Anybody can cause these."""
+"""The burst and the rate per second of log lines about failed inbound handshakes, which any host can
+cause."""
 
 
 class _Failure(NamedTuple):
@@ -24,7 +29,8 @@ class _Failure(NamedTuple):
 
 
 class LinkLog:
-    """Remembers each failure until it has not occurred for ``MEMORY_SECONDS``, or a link has worked."""
+    """Remembers each failure until it has not occurred for ``MEMORY_SECONDS``, or until a link to that
+    address has ended without a refusal."""
 
     def __init__(self, emit: Callable[[Log], None]) -> None:
         self._emit = emit
@@ -32,6 +38,7 @@ class LinkLog:
         self._unauthenticated_lines = TokenBucket(*_UNAUTHENTICATED_LINES)
 
     def connected(self, link: Link, now: Instant) -> None:
+        """Log a new link; only at the debug level if its host was recently refused after a handshake."""
         was_refused = any(
             failure.ip == link.remote[0] and failure.was_up and now.mono - seen < MEMORY_SECONDS
             for failure, seen in self._last_seen.items()
@@ -39,6 +46,7 @@ class LinkLog:
         self._emit(Log("debug" if was_refused else "info", f"{describe(link)}: connected"))
 
     def ended(self, link: Link, reason: str, was_up: bool, kind: DialFailure, now: Instant) -> None:
+        """Log a closed connection. ``was_up``: it was the link to its peer."""
         ip, is_shown = link.remote[0], True
         if was_up and kind is not DialFailure.REJECTED:
             self._last_seen = {failure: seen for failure, seen in self._last_seen.items() if failure.ip != ip}

@@ -11,7 +11,8 @@ from tulle import remedies
 from tulle.mesh.peername import PeerName, format_name
 
 MEMORY_SECONDS = 600.0
-"""Longer than the longest ``Backoff``: a host that is refused tries again within this time."""
+"""How long a problem is kept. A refused host retries within this time, which exceeds the longest
+``Backoff``."""
 
 RESTART_SECONDS = 30.0
 """After a restart, other peers may still send descriptions from our previous run for this long."""
@@ -20,7 +21,8 @@ MAX_REMEMBERED = 32
 """The limit for each kind of problem."""
 
 MIN_REFUSALS = 3
-"""A Weave Net router retries after some seconds, and a scanner does not."""
+"""Refusals before a Weave Net peer is reported. A real Weave Net router retries after some seconds, and a
+port scanner does not."""
 
 RENAME = (
     f"if one machine is a copy of the other, leave the original alone; on the copy, {remedies.REJOIN}."
@@ -31,12 +33,13 @@ _UNKNOWN_HOST = "another host has our name"
 
 
 class ProblemKind(Enum):
-    """What a problem is about. ``NAMES``: two hosts have one peer ID. ``TERMS``: a required setting differs,
-    or the peer is too old.
+    """What a problem is about.
 
-    ``UNAUTHENTICATED``: machines that cannot join, for example with another password. Any host can cause
-    these, so they are limited separately. ``WEAVE_NET``: those of them that are Weave Net peers, and have
-    been refused ``MIN_REFUSALS`` times.
+    - ``NAMES``: two hosts have one peer ID.
+    - ``TERMS``: a required setting differs, or the peer is too old.
+    - ``UNAUTHENTICATED``: a machine cannot join, for example because it has another password. Any host can
+      cause such problems, so their number is limited separately.
+    - ``WEAVE_NET``: such a machine is a Weave Net peer, and has been refused ``MIN_REFUSALS`` times.
     """
 
     NAMES = auto()
@@ -46,6 +49,8 @@ class ProblemKind(Enum):
 
 
 class _Sighting(NamedTuple):
+    """The last occurrence of a problem, with the arguments of ``note``. ``times`` counts its occurrences."""
+
     mono: float
     hosts: tuple[str, ...] = ()
     shared_id: PeerName | None = None
@@ -53,7 +58,8 @@ class _Sighting(NamedTuple):
 
 
 class Problems:
-    """Keeps each problem for some minutes after it was last seen, or until a handshake shows its end."""
+    """Keeps each problem for some minutes after it was last seen, or until a handshake shows that it is
+    solved."""
 
     def __init__(self, me: PeerName) -> None:
         self._me = me
@@ -66,7 +72,8 @@ class Problems:
         """Record a problem. True if it was not known.
 
         ``hosts`` are the hosts that it concerns, and ``shared_id`` is the duplicate peer ID, if that is the
-        problem. It ends when one of these hosts passes a handshake (``accepted``) with another peer ID.
+        problem. The problem ends when one of these hosts passes a handshake (``accepted``) with a peer ID
+        other than ``shared_id``.
         """
         last = self._seen.pop((about, text), _Sighting(-MEMORY_SECONDS))
         is_new = mono - last.mono >= MEMORY_SECONDS
@@ -77,14 +84,18 @@ class Problems:
         return is_new
 
     def accepted(self, host: str, peer: PeerName) -> None:
-        """This host has passed the checks of a handshake."""
+        """This host has passed the checks of a handshake as ``peer``: forget the problems that this
+        solves."""
         self._seen = {
             key: last for key, last in self._seen.items() if host not in last.hosts or peer == last.shared_id
         }
 
     def foreign_description(self, mono: float) -> None:
-        """A description of ourselves arrived that we did not send: from our previous run, or from a host with
-        our peer ID."""
+        """Gossip has brought a description of this host that we did not send.
+
+        At first it may come from our previous run. If such descriptions still arrive ``RESTART_SECONDS``
+        after the first one, another host has our peer ID.
+        """
         if self._foreign_since is None:
             self._foreign_since = mono
         if mono - self._foreign_since > RESTART_SECONDS:

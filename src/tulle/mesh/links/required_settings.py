@@ -12,11 +12,12 @@ from tulle.mesh.links.handshake import Unacceptable, shown
 from tulle.mesh.peername import UNKNOWN_PEER, PeerName
 
 Negotiate = Callable[[PeerName, Mapping[str, str]], bool]
-"""Takes a peer with another value, and all its features. Returns whether to accept it nevertheless."""
+"""Called if a peer has another value, with its peer ID and all its features. Returns whether to accept the
+peer anyway."""
 
 
 class RequiredSetting(msgspec.Struct, frozen=True):
-    """A setting: if the other end sends ``feature``, it must have this ``value``.
+    """A setting that the handshake compares: if the other end sends ``feature``, it must have this ``value``.
 
     ``complaint`` is the error message, which says what to do. ``{theirs}`` in it is replaced by the other
     end's value.

@@ -36,14 +36,16 @@ class StatePart(msgspec.Struct, frozen=True):
 
 
 class SendQueue:
+    """Holds what one connection has to send. ``Mesh.pull`` takes the items when the socket is writable."""
+
     def __init__(self) -> None:
         self._raw = bytearray()
         self._messages: deque[Message] = deque()
         self._unicast_bytes = 0
         self._controls = 0
         self._full: dict[str, None] = {}  # the channels whose complete state is queued
-        self._gossip: dict[str, set[Hashable]] = {}
-        self._broadcasts: dict[tuple[str, PeerName], set[Hashable]] = {}
+        self._gossip: dict[str, set[Hashable]] = {}  # the queued keys, by channel
+        self._broadcasts: dict[tuple[str, PeerName], set[Hashable]] = {}  # by channel and source
 
     def __bool__(self) -> bool:
         return bool(self._raw or self._messages or self._full or self._gossip or self._broadcasts)

@@ -1,6 +1,7 @@
 """The table of the mesh's open TCP connections, and the rule for which connection to a peer is its link.
 
-The class ``Link`` stands for any connection. The kept one is *up*.
+The class ``Link`` stands for any connection. The connection that is kept as the link to its peer is *up*. A
+second connection to that peer is a *duplicate*, and may replace the link. A link that seems dead is *stale*.
 """
 
 import math
@@ -23,12 +24,13 @@ class Survivor(Enum):
 
 
 def choose_survivor(old: Link, new: Link) -> Survivor:
-    """Choose between two connections to one peer so that both ends choose the same.
+    """Choose between two connections to one peer, so that both ends choose the same. The first match decides:
 
-    The connection to the preferred address is kept, otherwise the connection with the lower connection UID;
-    if these are equal, neither is. If the peers' UIDs differ, they are different processes with one peer ID,
-    and the choice depends on whether the old process is still running. A stale connection is always replaced;
-    the other end notices by itself.
+    1. A stale link is replaced. The other end notices by itself that the link is dead.
+    2. If the UIDs differ, two processes have one peer ID. The choice waits until it is known whether the old
+       process still runs.
+    3. The connection whose address has the higher ``preference`` is kept.
+    4. The connection with the lower ``conn_uid`` is kept. If these are equal too, neither connection is kept.
     """
     assert old.hello is not None
     assert new.hello is not None
@@ -53,7 +55,9 @@ class LinkTable:
         self._stale: set[PeerName] = set()
         self._duplicates: dict[LinkId, Link] = {}
         self._promoted: list[Link] = []
-        self.next_deadline = math.inf  # of any connection; too early if data has extended it since
+        self.next_deadline = math.inf
+        """The earliest deadline of any connection. It can be too early, because received data extends
+        timeouts."""
 
     @property
     def all(self) -> Mapping[LinkId, Link]:
@@ -68,9 +72,9 @@ class LinkTable:
         return self._up.keys() - self._stale if self._stale else self._up.keys()
 
     def set_local_ips(self, ips: Set[str]) -> list[Link]:
-        """Find the connections from addresses that are not in ``ips`` (our addresses), and return them.
+        """Set this host's addresses. Marks and returns the connections whose local address is gone.
 
-        Link-local addresses are not in ``ips``.
+        ``ips`` does not list link-local addresses, so connections from those are never marked.
         """
         for link in self._all.values():
             link.lost_address = "%" not in link.local[0] and link.local[0] not in ips
@@ -86,7 +90,7 @@ class LinkTable:
         self.schedule(link)
 
     def schedule(self, link: Link) -> None:
-        """The deadline of this connection may have become earlier."""
+        """Update ``next_deadline`` after the deadline of this connection may have become earlier."""
         self.next_deadline = min(self.next_deadline, link.next_deadline)
 
     def reschedule(self) -> None:
