@@ -1,11 +1,14 @@
 """Sends a second copy of recent gossip changes to some neighbours, in case a failed connection or a slow
 daemon has kept the broadcast from them.
 
-A broadcast follows one tree, and the failure of an idle link stays unnoticed for many seconds. So a moment
-after a broadcast has changed our state, the change also goes as gossip to some neighbours. A new link may
-replace a failed link, so it gets the recent changes. Digests repair the rest, but later.
+A broadcast follows one tree, and the failure of an idle link stays unnoticed for many seconds. So
+``GossipRouter`` repeats changes as gossip in two cases:
 
-Changes are combined, so a neighbour gets at most one message per channel and interval.
+- A broadcast has changed our state. A moment later, the change goes to some neighbours (``add``).
+- A neighbour has a new link, which may replace a failed one. It gets all recent changes (``repeat_recent``).
+
+Changes are combined, so a neighbour gets at most one message per channel in each ``DELAY_SECONDS``. The
+comparison of digests repairs what these copies miss, but later.
 """
 
 import math
@@ -20,22 +23,26 @@ DELAY_SECONDS = 0.5
 RECENT_SECONDS = 5.0
 """A change is recent for at least this long: long enough for a failed link to be replaced."""
 MAX_RECENT_KEYS = 32
-"""For each channel."""
+"""How many changed keys are remembered for each channel and period."""
 COPIES = 2
 
 
 def backup_recipients(
     me: PeerName, neighbours: Set[PeerName], linked_to_source: Set[PeerName]
 ) -> set[PeerName]:
-    """The neighbours that get a copy: all that have no link to the broadcast's source, and of the others only
-    the next ``COPIES`` by peer ID, because in a full mesh every host sends them copies.
+    """The neighbours that get a backup copy of a broadcast.
+
+    Every neighbour without a link to the broadcast's source gets one. Of the neighbours with such a link,
+    only the ``COPIES`` that follow ``me`` in the order of peer IDs do. Otherwise, in a full mesh, every host
+    would send a copy to every other host.
     """
     in_turn = sorted(neighbours & linked_to_source, key=lambda peer: (peer < me, peer))
     return {*(neighbours - linked_to_source), *in_turn[:COPIES]}
 
 
 class BackupCopies:
-    """``wake`` makes a link send its queue. Times are monotonic seconds."""
+    """Holds the copies until they are due. ``wake`` makes a link send its queue. Times are monotonic
+    seconds."""
 
     def __init__(self, links: LinkTable, wake: Callable[[Link], None]) -> None:
         self._links = links
@@ -47,7 +54,7 @@ class BackupCopies:
         self._earlier: dict[str, Keys] = {}
         """The changed keys by channel: ``_recent`` in this period of ``RECENT_SECONDS``, ``_earlier`` in the
         period before."""
-        self._aged_at = -math.inf
+        self._aged_at = -math.inf  # when the current period began
 
     def add(self, channel: str, keys: Keys, neighbours: Iterable[PeerName], now: float) -> None:
         """Schedule a copy of these records for these neighbours."""

@@ -1,9 +1,14 @@
 """Synchronizes a large gossip channel with a new neighbour by sending only the records in which they may
 differ.
 
-A restarted host has nearly all of a stored channel, and so have its neighbours. Instead of the complete
-state, a peer sends a request. The neighbour replies with a hash for each bucket of its records, and gets the
-records of the buckets that differ. That takes a round trip, so small states are sent whole.
+A host that stores a channel on disk still has nearly all records after a restart, so sending the complete
+state would be wasteful. Instead, the records are divided into ``BUCKETS`` buckets:
+
+1. The sender requests the neighbour's hashes.
+2. The neighbour replies with one hash for each bucket.
+3. The sender sends its records of the buckets whose hashes differ.
+
+That takes a round trip, so small states are sent whole.
 
 Message format: the channel's name, a zero byte, and in a reply the hashes.
 """
@@ -74,6 +79,7 @@ class BucketSync:
 
 
 def _differing_keys(fingerprints: Mapping[Hashable, bytes], their_hashes: bytes) -> Keys:
+    """The keys of our records in the buckets whose hash differs from the neighbour's."""
     differing = {
         bucket
         for bucket, our_hash in enumerate(_bucket_hashes(fingerprints))

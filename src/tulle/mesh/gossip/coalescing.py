@@ -1,7 +1,10 @@
-"""Combines changes of a channel before they are forwarded.
+"""Combines the changes of a gossip channel before they are forwarded.
 
 When a cluster starts, each peer receives changes about every other peer on every channel. Forwarded one by
-one, they would cause hundreds of small messages between each pair of hundreds of peers.
+one, they would cause hundreds of small messages between each pair of peers.
+
+So a channel's first change is forwarded immediately, and a pause follows. All changes that arrive during the
+pause are forwarded together at its end.
 """
 
 import math
@@ -18,17 +21,22 @@ BULKY_BYTES = 1000
 BULKY_BYTES_PER_SECOND = 600
 MAX_PAUSE_SECONDS = 15.0
 """A channel is *bulky* if one change exceeds ``BULKY_BYTES``, as in IPAM, which sends its whole ring. Such
-changes grow with the cluster, so the pause grows too, and holds them to ``BULKY_BYTES_PER_SECOND``."""
+changes grow with the cluster, so the pause grows with their size. It limits them to
+``BULKY_BYTES_PER_SECOND``, but lasts at most ``MAX_PAUSE_SECONDS``."""
 
 
 class Coalescing:
-    """Calls ``forward`` with a channel, the changed keys, and a neighbour to skip (None: no neighbour)."""
+    """Holds the changes of each channel during its pause.
+
+    ``forward`` sends them. It takes the channel, the changed keys, and the neighbour that sent them and so
+    needs no copy. That neighbour is None if none can be skipped.
+    """
 
     def __init__(self, forward: Callable[[str, Keys, PeerName | None], None]) -> None:
         self._forward = forward
-        self._next_at: dict[str, float] = {}
-        self._waiting: dict[str, tuple[Keys, PeerName | None]] = {}
-        self._bytes_per_key: dict[str, float] = {}
+        self._next_at: dict[str, float] = {}  # by channel, the end of its pause
+        self._waiting: dict[str, tuple[Keys, PeerName | None]] = {}  # by channel: keys, neighbour to skip
+        self._bytes_per_key: dict[str, float] = {}  # by channel, in its last message
 
     def note_message(self, channel: str, size: int, keys: Keys) -> None:
         """A message of ``size`` bytes with these keys has arrived."""

@@ -1,9 +1,9 @@
 """Decides which copies of a broadcast are forwarded.
 
 If all peers have the same topology, each receives exactly one copy. While a large cluster starts or
-reconnects they do not, and copies arrive over many paths, also in loops. If all of them were forwarded, one
-broadcast among a thousand peers could cause millions of messages per second. So only copies from one
-neighbour are forwarded: the first that sent one.
+reconnects, the topologies differ, so copies arrive over many paths, and even in loops. If all of them were
+forwarded, one broadcast among a thousand peers could cause millions of messages per second. So for each
+source, only the copies from one neighbour are forwarded: the neighbour that delivered the first copy.
 """
 
 from collections.abc import Container
@@ -13,22 +13,29 @@ import msgspec
 from tulle.mesh.peername import PeerName
 
 HOLD_SECONDS = 1.0
-"""How long copies from other neighbours may still arrive after the last one that was forwarded."""
+"""After the last forwarded copy, copies from other neighbours are not forwarded for this long: they may only
+be slower copies of the same broadcast."""
 
 
 class _Accepted(msgspec.Struct):
+    """The neighbour from which a source's broadcasts are forwarded, and when that choice expires."""
+
     neighbour: PeerName
     until: float
 
 
 class DuplicateFilter:
-    """The neighbour whose copies are forwarded, by source. Times are monotonic seconds."""
+    """Remembers for each source the neighbour whose copies are forwarded. Times are monotonic seconds."""
 
     def __init__(self) -> None:
         self._accepted: dict[PeerName, _Accepted] = {}
 
     def accept(self, source: PeerName, sender: PeerName, neighbours: Container[PeerName], now: float) -> bool:
-        """Whether to forward a copy from ``sender``; ``neighbours`` are the current ones."""
+        """Whether to forward a broadcast of ``source`` that has arrived from the neighbour ``sender``.
+
+        ``neighbours`` are the current neighbours. If the accepted neighbour is gone, ``sender`` takes its
+        place.
+        """
         accepted = self._accepted.get(source)
         if accepted is None or accepted.until <= now or accepted.neighbour not in neighbours:
             self._accepted = {

@@ -1,7 +1,7 @@
 """Limits the records of peers that are not in the topology yet.
 
-A channel may deliver a peer's record before the topology contains the peer. Any host can invent peer IDs, so
-the number of these records and their lifetime are limited.
+A channel may deliver a peer's record before the topology contains the peer. Such a record is *early*. Any
+host can invent peer IDs, so the number of these records and their lifetime are limited.
 """
 
 import math
@@ -11,22 +11,26 @@ from tulle.instant import Instant
 from tulle.mesh.peername import PeerName
 
 KEEP_SECONDS = 30.0
-"""How long a record is kept if its peer does not appear in the topology. When a partition ends, records of
-dead hosts arrive too, and must be gone within a minute. The periodic comparison of digests
-brings back a record that expires too soon."""
+"""How long a record is kept if its peer does not appear in the topology. The time is short, because records
+of dead hosts arrive too when a partition ends, and must be gone within a minute. The periodic comparison of
+digests brings back a record that expires too soon."""
 
 MAX_RECORDS = 1024
 
 
 class EarlyRecords:
-    """The peers with such records. ``known``: the peers of the topology, as a view that stays current."""
+    """Tracks which peers have early records, and when these expire. The channel stores the records itself.
+
+    The channel sets ``known`` to a live view of the topology's peers.
+    """
 
     def __init__(self) -> None:
         self.known: Container[PeerName] = frozenset()
         self._until: dict[PeerName, float] = {}
 
     def admit(self, name: PeerName, now: Instant) -> bool:
-        """Whether to keep the first record of this peer."""
+        """Whether the channel may store its first record of this peer. For an unknown peer, a timer
+        starts."""
         if name in self.known:
             return True
         if len(self._until) >= MAX_RECORDS:
@@ -35,7 +39,7 @@ class EarlyRecords:
         return True
 
     def overdue(self, now: Instant) -> list[PeerName]:
-        """The peers whose records have expired."""
+        """The peers whose early records have expired. Peers that are known by now are no longer tracked."""
         if not self._until:
             return []
         self._until = {name: until for name, until in self._until.items() if name not in self.known}

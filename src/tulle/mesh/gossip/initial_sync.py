@@ -1,8 +1,9 @@
 """Decides when a new neighbour receives the complete state of all channels.
 
 When many hosts start concurrently, every peer has new neighbours, and most of the complete states would be
-the same. So between tulle peers they are delayed until no more new neighbours appear, but not for long. By
-then both ends know each other's neighbours, and leave out what those neighbours send themselves.
+the same. So for a tulle peer, the state is delayed until no new neighbour has appeared for ``QUIET_SECONDS``,
+but at most for ``MAX_DELAY_SECONDS``. By then we know the peer's other neighbours, and can leave out their
+descriptions, which they send to it themselves. A Weave Net peer gets the state immediately.
 """
 
 import math
@@ -21,8 +22,8 @@ class InitialSync:
 
     def __init__(self, links: LinkTable) -> None:
         self._links = links
-        self._send_by: dict[PeerName, float] = {}
-        self._quiet_at = math.inf
+        self._send_by: dict[PeerName, float] = {}  # the latest time for each waiting neighbour
+        self._quiet_at = math.inf  # when all of them get the state, unless another neighbour appears
 
     def plan(self, link: Link, now: Instant) -> None:
         """Schedule the complete states for a new neighbour."""

@@ -5,8 +5,8 @@ impossible number must neither crash a host nor win every later merge, so channe
 """
 
 MAX_VERSION = 3 << 31
-"""Versions count changes, so no real version gets this high. There is room for changes after each 32-bit
-number."""
+"""Versions count changes, so no real version gets this high. The limit is well above 2^32, so a record with
+any 32-bit version can still be changed."""
 
 LAST_TIME = (1 << 32) - 1
 """The latest Unix time that a record can have, in the year 2106."""

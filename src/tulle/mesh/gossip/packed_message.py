@@ -8,11 +8,16 @@ from tulle.errors import BadMessage
 
 
 def pack(number: int, content: object) -> bytes:
+    """Encode ``content``. ``number`` identifies the format of the message."""
     return bytes([number]) + msgspec.msgpack.encode(content)
 
 
 def unpack(payload: bytes, number: int, kind: Any, about: str) -> Any:
-    """The content, of type ``kind``; None if a later version sent another format. Raises BadMessage."""
+    """Decode a message in the format ``number`` as a value of the type ``kind``.
+
+    Returns None if the message has another format, which a later version may send. Raises BadMessage;
+    ``about`` is the message's topic, for the text of that error.
+    """
     if not payload:
         raise BadMessage(f"an empty message about {about}")
     if payload[0] != number:

@@ -1,7 +1,8 @@
-"""A gossip channel with one record for each peer.
+"""A base class for gossip channels that have one record for each peer.
 
-Each peer announces only its own record, with a version. If another peer has newer or different data about it,
-it sends its own again with a higher version. Peers without this channel (Weave Net) forward it unread.
+Each peer writes only its own record, and increases its version with each change. A peer may receive a copy of
+its own record that is newer than its own, for example from its previous run. If the contents differ, the peer
+sends its record again with a higher version. Peers without this channel (Weave Net) forward it unread.
 
 A record can arrive before its peer appears in the topology. Such an *early* record is kept briefly, and is
 left out of the complete state.
@@ -32,14 +33,18 @@ class Record(Protocol):
 
     @property
     def order(self) -> Any:
-        """The sort key: the newer of two records has the greater key. Different records of one version are
-        ordered too."""
+        """The sort key: the newer of two records has the greater key. Different records with the same version
+        must have different keys too."""
 
     def _replace(self, *, version: int) -> Self: ...
 
 
 class PeerRecords[R: Record](ABC):
-    """The base of such a channel. A subclass encodes records, sets ``_own`` and calls ``_announce``."""
+    """Stores, merges and announces the records.
+
+    A subclass implements ``_encode`` and ``_decode``. To change this host's record, it sets ``_own`` and
+    calls ``_announce``.
+    """
 
     records_per_message = 1 << 32
     """The complete state is sent in parts of this many peers; by default in one part."""
@@ -50,11 +55,12 @@ class PeerRecords[R: Record](ABC):
         """Increases with every change."""
         self._me = me
         self._own: R | None = None
-        """The record that others must have of us, except for its version."""
-        self._records: dict[PeerName, R] = {}
+        """What this host's record should contain. Its version is ignored, because ``_announce`` assigns
+        it."""
+        self._records: dict[PeerName, R] = {}  # the gossiped records, including our own
         self._known: Mapping[PeerName, PeerSummary] = {}
         self._early = EarlyRecords()
-        self._sent_at, self._due = -math.inf, math.inf  # of our last and our delayed announcement
+        self._sent_at, self._due = -math.inf, math.inf  # our last announcement; the next delayed one
         self._encoded_for: tuple[int, list[PeerName]] = (-1, [])  # generation and peers of ``_encoded``
         self._encoded: list[bytes] = []
         """The last encoding of the complete state, from which every digest is computed."""
@@ -130,7 +136,10 @@ class PeerRecords[R: Record](ABC):
         return True
 
     def _announce(self, now: Instant) -> None:
-        """Send our record if others have a different copy, now or when the interval is over."""
+        """Broadcast ``_own`` with a new version, if it differs from the gossiped record of this host.
+
+        If the last broadcast was less than ``MIN_INTERVAL`` ago, ``tick`` does that later.
+        """
         last, own = self._records.get(self._me), self._own
         if own is None or (last is not None and last == own._replace(version=last.version)):
             self._due = math.inf

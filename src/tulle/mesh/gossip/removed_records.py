@@ -1,9 +1,10 @@
 """Tombstones: remembers which records of a channel were removed.
 
 A tombstone must outlive every copy of the record. Hosts can be offline for any length of time, and clocks
-differ, so tombstones are limited by number, not by age. They do not count towards a channel's record limit,
-and only the latest are part of the complete state: a peer that sends an old copy of a record gets the
-tombstone in reply (``Merged.outdated``).
+differ, so tombstones are limited by number, not by age. They do not count towards a channel's record limit.
+
+Only the ``LATEST`` tombstones are part of the complete state. An older tombstone is sent only in reply to a
+peer that sends a copy of the removed record (``Merged.outdated``).
 """
 
 from collections.abc import Hashable, Iterator
@@ -31,7 +32,7 @@ class RemovedRecords[K: Hashable, V]:
         return self._known.get(key)
 
     def add(self, key: K, value: V) -> K | None:
-        """Add a tombstone. Returns the oldest entry if it was evicted to make room."""
+        """Add a tombstone. Returns the key of the oldest tombstone if that was evicted to make room."""
         self._known.pop(key, None)
         self._known[key] = value
         if len(self._known) <= self._limit:

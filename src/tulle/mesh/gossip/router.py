@@ -1,16 +1,20 @@
-"""Routes gossip, broadcasts and unicasts between peers.
+"""Routes the messages of gossip channels between peers, and repairs lost messages.
 
-- Gossip is merged, and what was new is forwarded to random neighbours, and to those with few links.
-- A broadcast is merged and forwarded along the broadcast tree of its source.
+There are three kinds of messages:
+
+- Gossip is merged. What was new is forwarded to random neighbours, and to all neighbours with few links.
+- A broadcast is merged, and forwarded along the broadcast tree of its source.
 - A unicast is forwarded unread to the next hop.
 
-Periodically, each peer sends its complete state, or a digest of it, to some neighbours. This repairs lost
-messages.
+Periodically, each peer sends a digest of its state, or the complete state, to some neighbours. This repairs
+lost messages.
 
-A local change goes from the channel's outbox (``drain``) into the queues of links, and ``encode`` reads its
-current state when a socket is writable. Merging a message yields the keys that it had (``received``), those
-that changed our state (``fresh``), and those for which the sender needs our newer state (``outdated``). A
-channel is *bulky* if one change takes many bytes; its gossip is delayed and combined.
+``drain`` moves the keys of local changes from each channel's outbox into the queues of links. When a socket
+is writable, ``encode`` reads the current records of these keys.
+
+Merging a message yields three sets of keys: all that the message had (``received``), the keys that changed
+our state (``fresh``), and the keys for which the sender needs our newer state (``outdated``). A channel is
+*bulky* if one change takes many bytes; its gossip is delayed and combined.
 """
 
 import math
@@ -40,17 +44,17 @@ from tulle.mesh.topology.random_neighbours import gossip_recipients, random_neig
 from tulle.mesh.topology.routes import Routes
 from tulle.mesh.wire_protocol import BroadcastMessage, GossipMessage, Message, UnicastMessage
 
-PERIOD_SECONDS = 30.0
+PERIOD_SECONDS = 30.0  # the average time between two periodic rounds
 PERIOD_BYTES = 32 * 1024
-"""The limit for one period's complete states of a channel. One neighbour always receives it."""
+"""The bytes that one periodic round may spend on the complete state of one channel. However large the state
+is, at least one neighbour receives it."""
 
 DIGEST_NEIGHBOURS = 3
 """How many neighbours get the digests of all channels each time."""
 
 COMPARE_DELAY_SECONDS = 2.0
-"""Broadcasts may miss peers while the topology changes. This long after the last change, tulle peers compare
-digests; by then, the changes that came with a new link have arrived.
-"""
+"""Broadcasts may miss peers while the topology changes. So tulle peers compare digests this long after the
+last change of the topology. By then, the gossip that a new link has caused has arrived."""
 
 MAX_PAYLOAD = 10 * 1024 * 1024 - 1024
 MAX_UNKNOWN_CHANNELS = 16
@@ -58,6 +62,9 @@ MAX_CHANNEL_NAME = 64
 
 
 class GossipRouter:
+    """The part of the mesh that serves all channels except the topology, which ``TopologyUpdates``
+    handles."""
+
     def __init__(
         self,
         me: PeerName,
@@ -88,8 +95,9 @@ class GossipRouter:
         self._backup_copies = BackupCopies(links, wake)  # repeats changes outside the broadcast tree
         self._coalescing = Coalescing(self._queue_gossip)  # delays and combines the gossip that is passed on
         self._gossip_targets: dict[PeerName | None, list[PeerName]] = {}
-        """The random neighbours that get each sender's changes. They stay the same until the next ``drain``,
-        so that changes of several channels share their packets."""
+        """By the neighbour that has sent a change (None: no such neighbour), the random neighbours that get
+        it from us. They stay the same until the next ``drain``, so that changes of several channels share
+        their packets."""
         self._duplicates = DuplicateFilter()  # accepts each source's broadcasts from only one neighbour
 
         # Repairing losses: anti-entropy compares digests, and bucket sync sends the parts that differ.
@@ -99,7 +107,8 @@ class GossipRouter:
         self._state_sizes: dict[str, int] = {}  # the bytes of each channel's complete state
         self._period_at: float | None = None  # the next periodic round; None before the first tick
         self._compare_at = self._compare_by = math.inf
-        """When to compare digests: after the last topology change, and at the latest if changes go on."""
+        """When to compare digests. Each topology change postpones ``_compare_at``. In a partial mesh,
+        ``_compare_by`` forces a comparison even if the changes go on."""
 
     def add_channel(self, channel: Channel) -> None:
         """Add a channel. Raises ValueError if its name is taken."""
@@ -132,7 +141,8 @@ class GossipRouter:
             self._coalescing.add(channel.name, merged.fresh, link.peer, now)
 
     def broadcast(self, link: Link, message: BroadcastMessage, now: Instant) -> None:
-        """Process and forward a broadcast. Raises Incompatible if the neighbour is its source."""
+        """Merge and forward a broadcast. Raises a channel's Incompatible only if the neighbour is the
+        source."""
         channel = self._find_or_add_channel(message.channel)
         if channel is None or link.peer is None or message.src == self._me:
             return
@@ -144,17 +154,23 @@ class GossipRouter:
         self._after_merge(link, message, merged, now)
         if self._duplicates.accept(message.src, link.peer, self._links.up, now.mono):
             self._broadcast(channel.name, message.src, merged.received, skip=link.peer)
-            # In case the tree is broken, repeat small changes to some neighbours outside our branch.
             if merged.fresh and not self._coalescing.is_bulky(channel.name):
-                served = {message.src, link.peer, *self._routes.broadcast_all(message.src)}
-                neighbours = (self._links.natives() & self._live_neighbours()) - served
-                others = backup_recipients(self._me, neighbours, self._routes.neighbours_of(message.src))
-                self._backup_copies.add(channel.name, merged.fresh, others, now.mono)
+                self._add_backup_copies(channel.name, merged.fresh, message.src, link.peer, now)
         elif merged.fresh:  # a copy from a second neighbour: pass its news on as gossip, which cannot loop
             self._coalescing.add(channel.name, merged.fresh, link.peer, now)
 
+    def _add_backup_copies(
+        self, channel: str, keys: Keys, source: PeerName, sender: PeerName, now: Instant
+    ) -> None:
+        """In case the broadcast tree is broken, repeat a change to some neighbours outside our branch."""
+        served = {source, sender, *self._routes.broadcast_all(source)}
+        unserved = (self._links.natives() & self._live_neighbours()) - served
+        recipients = backup_recipients(self._me, unserved, self._routes.neighbours_of(source))
+        self._backup_copies.add(channel, keys, recipients, now.mono)
+
     def unicast(self, link: Link, message: UnicastMessage, now: Instant) -> None:
-        """Process or forward a unicast. Raises Incompatible if the neighbour is its source."""
+        """Deliver or forward a unicast. Raises a channel's Incompatible only if the neighbour is the
+        source."""
         if message.dst != self._me:
             self._forward(message, came_from=link.peer)
             return
@@ -174,10 +190,14 @@ class GossipRouter:
             self._backup_copies.repeat_recent(link.peer, now.mono)
 
     def send_state(self, link: Link) -> None:
-        """Queue the state of all channels. If the link replaces another to the same process, compare digests
-        instead where possible, since the peer has nearly everything."""
+        """Queue the complete state of all channels for a new neighbour.
+
+        If the link replaces another link to the same process, the peer has nearly everything. Then digests
+        are compared instead, for the channels where that is possible.
+        """
         is_same_process = link.replaces and link.hello and link.replaces.uid == link.hello.uid
-        for channel in self._anti_entropy.repair(link) if is_same_process else self._channels:
+        to_send = self._anti_entropy.repair(link) if is_same_process else self._channels
+        for channel in to_send:
             self._bucket_sync.send_state(link, channel)
 
     def drain(self) -> None:
@@ -191,6 +211,7 @@ class GossipRouter:
         self._gossip_targets.clear()
 
     def encode(self, link: Link, part: StatePart, now: Instant) -> list[Message]:
+        """The messages for a queued ``part``, from the current state of its channel."""
         if part.channel == anti_entropy.CHANNEL:
             return [*self._anti_entropy.encode(part.keys or NO_KEYS, now)]
         if part.channel == bucket_sync.CHANNEL:
@@ -219,7 +240,11 @@ class GossipRouter:
         )
 
     def topology_changed(self, now: Instant) -> None:
-        """Compare digests after a delay: changes in flight would make them differ, and cost whole states."""
+        """Schedule a comparison of digests.
+
+        It is delayed, because changes in flight would make the digests differ, and complete states would be
+        sent.
+        """
         delay = COMPARE_DELAY_SECONDS + self._load.extra_exchange_timeout
         self._compare_at = now.mono + delay
         if self._is_partial_mesh():  # its links keep changing long after an outage
@@ -256,7 +281,11 @@ class GossipRouter:
             self._queue_complete_state(name, need_state)
 
     def _digest_partners(self) -> list[PeerName]:
-        """Random neighbours. Only their number among tulle peers is limited: Weave Net expects its gossip."""
+        """The random neighbours for one round of digests or complete states.
+
+        ``DIGEST_NEIGHBOURS`` limits only the tulle peers among them, because Weave Net peers expect their
+        periodic gossip.
+        """
         natives = self._links.natives()
         chosen = random_neighbours(
             self._routes, self._rng, natives & self._live_neighbours(), limit=DIGEST_NEIGHBOURS
@@ -280,7 +309,10 @@ class GossipRouter:
     # -- internals ---------------------------------------------------------------------------------------
 
     def _live_neighbours(self) -> Set[PeerName]:
-        """The neighbours without stale links, or else all. A failed link stays open for many seconds."""
+        """The neighbours whose links are not stale; all neighbours if every link is stale.
+
+        A failed link stays open for many seconds, and gossip over it would be lost.
+        """
         return self._links.not_stale or self._links.up.keys()
 
     def _remember_for_backup(self, channel: str, keys: Keys) -> None:
@@ -288,7 +320,8 @@ class GossipRouter:
             self._backup_copies.note_change(channel, keys)
 
     def _find_or_add_channel(self, name: str) -> Channel | None:
-        """A new name gets an ``UnknownChannel``; None if that exceeds the limits."""
+        """The channel with this name. An unknown name gets an ``UnknownChannel``, or None beyond the
+        limits."""
         channel = self._channels.get(name) or self._unknown_channels.get(name)
         if (
             channel is None
@@ -330,6 +363,8 @@ class GossipRouter:
                 self._wake(link)
 
     def _forward(self, message: UnicastMessage, came_from: PeerName | None) -> None:
+        """Queue a unicast for its next hop. It is dropped if that hop is unknown, or is where it came
+        from."""
         hop = self._routes.unicast_all.get(message.dst)
         link = self._links.up.get(hop) if hop is not None else None
         if link is None or hop == came_from:
@@ -363,10 +398,11 @@ class GossipRouter:
         error: BadMessage,
         now: Instant,
     ) -> None:
-        """Log a message that cannot be read. Raise the error if it is a reason to end the connection.
+        """Log and drop a message that cannot be read. The connection stays, with one exception.
 
-        Neighbours pass on what they cannot read themselves, and send their state again after each connection.
-        So closing the connection would only partition the cluster.
+        An ``Incompatible`` error about the neighbour's own message is raised again, which closes the
+        connection. For other errors, closing would only partition the cluster: neighbours forward what they
+        cannot read themselves, and send their state again on each new connection.
         """
         if isinstance(error, Incompatible):
             if isinstance(message, GossipMessage) or message.src == link.peer:
@@ -394,7 +430,8 @@ class GossipRouter:
 
 
 def _encode_some(channel: Channel, dialect: str, keys: Keys, now: Instant) -> list[bytes]:
-    """The state of these keys, in payloads that fit into messages if single keys do."""
+    """Encode the records with these keys. Halves the set of keys until each payload fits into a message, or
+    has only one key."""
     payloads = channel.encode_some(dialect, keys, now)
     if len(keys) < 2 or all(len(payload) <= MAX_PAYLOAD for payload in payloads):
         return payloads

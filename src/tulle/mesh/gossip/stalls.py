@@ -1,14 +1,15 @@
-"""Finds neighbours with which gossip has stalled, whatever the cause.
+"""Finds neighbours with which gossip has stalled, whatever the cause, so that ``status`` can report them.
 
 A *doubt* is a sign that gossip with a neighbour may be stuck. There are two kinds:
 
-- Its digest (hash) of a gossip channel differs from ours, although that channel does not change here.
-- Its link is new, and nothing has arrived after the first seconds. A new link begins with the complete state
-  of all channels, which may be stuck in the connection.
+- The neighbour's digest (hash) of a gossip channel differs from ours, although that channel does not change
+  here.
+- The neighbour's link is new, and nothing has arrived after the first seconds. A new link begins with the
+  complete state of all channels, which may be stuck in the connection.
 
-Ordinary heartbeats and digests end most doubts. If a doubt remains, the neighbour is asked for both, and
-after ``STALLED_AFTER`` seconds it is *stalled*. A doubt outlasts the link, because a stuck connection is
-replaced again and again.
+Ordinary heartbeats and digests end most doubts. If a doubt remains, we request a heartbeat and the digests
+from the neighbour. The neighbour is *stalled* once the doubt has lasted ``STALLED_AFTER`` seconds. A doubt
+outlasts the link, because a stuck connection is replaced again and again.
 """
 
 import math
@@ -20,14 +21,16 @@ from tulle.mesh.peername import PeerName
 
 STALLED_AFTER = 60.0
 _CHECK_INTERVAL = 5.0
-"""Also the time for a reply, and for the complete state to be sent on a new link."""
+"""Seconds between checks of the doubts. A reply, or the complete state on a new link, may take as long."""
 _FIRST_REQUEST, _REQUEST_INTERVAL = HEARTBEAT_SECONDS + _CHECK_INTERVAL, 20.0
+"""Seconds from the start of a doubt to our first request, and between further requests."""
 _NEW_LINK = ""
 """Stands for the channel's name in the doubt about a new link."""
 
 
 class Stalls:
-    """``request`` asks a neighbour for a heartbeat and its digests. Times are monotonic seconds."""
+    """Tracks the doubts. The callback ``request`` asks a neighbour for a heartbeat and its digests. Times are
+    monotonic seconds."""
 
     def __init__(self, links: LinkTable, request: Callable[[Link], None]) -> None:
         self._links = links
@@ -51,11 +54,13 @@ class Stalls:
             self.differs(_NEW_LINK, link.peer, now)
 
     def differs(self, channel: str, peer: PeerName, now: float) -> None:
+        """Begin a doubt about this channel and neighbour, unless it has begun already."""
         self._doubts.setdefault(channel, {}).setdefault(peer, now)
         self._linked_at[peer] = now
         self.due = min(self.due, now + _CHECK_INTERVAL)
 
     def matches(self, channel: str, peer: PeerName) -> None:
+        """End the doubt about this channel and neighbour."""
         self._doubts.get(channel, {}).pop(peer, None)
 
     def changed(self, channel: str) -> None:
@@ -69,7 +74,7 @@ class Stalls:
         self._linked_at = {peer: self._linked_at[peer] for peer in doubted_since}
         self._requested_at = {peer: at for peer, at in self._requested_at.items() if peer in doubted_since}
         overdue = {peer for peer, since in doubted_since.items() if now >= since + STALLED_AFTER}
-        # A neighbour becomes stalled only after a request, and stays so if a new link clears it.
+        # A neighbour becomes stalled only after a request. It stays so if ``link_up`` forgets the request.
         self._stalled = overdue & (self._stalled | self._requested_at.keys())
         for peer, since in doubted_since.items():
             link, requested_at = self._links.up.get(peer), self._requested_at.get(peer, -math.inf)

@@ -1,8 +1,9 @@
 """Forwards the messages of channels that this peer does not know.
 
-Payloads cannot be parsed, so their hashes serve as keys. Each payload is forwarded once. It is stored for the
-time in which neighbours may send it again. The storage is limited: if it is full, the oldest payload is
-deleted, and may then be forwarded twice, or not at all to a slow neighbour.
+Such a channel usually comes from a later version. Its payloads cannot be parsed, so their hashes serve as
+keys. Each payload is forwarded once, and is stored for ``KEEP_SECONDS``, the time in which neighbours may
+send it again. The storage is limited: if it is full, the oldest payload is deleted, and may then be forwarded
+twice, or not at all to a slow neighbour.
 """
 
 from collections import OrderedDict
@@ -40,7 +41,7 @@ class UnknownChannel:
         return []
 
     def encode_some(self, dialect: str, keys: Keys, now: Instant) -> list[bytes]:
-        """The payloads with these keys that have this encoding."""
+        """The stored payloads with these keys, if they arrived in this ``dialect``."""
         payloads = [payload for key, payload in self._payloads.items() if key in keys]
         return [payload.payload for payload in payloads if payload.dialect == dialect]
 
@@ -60,6 +61,7 @@ class UnknownChannel:
         """Ignore a unicast."""
 
     def _forget(self, now: Instant) -> None:
+        """Delete the payloads that have expired, and the oldest ones beyond the limits."""
         while self._payloads:
             oldest = next(iter(self._payloads.values()))
             crowded = self._bytes > MAX_BYTES or len(self._payloads) > MAX_PAYLOADS
