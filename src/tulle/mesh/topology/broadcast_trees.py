@@ -1,20 +1,23 @@
-"""Computes the broadcast trees of container frames.
+"""Computes this host's position in the broadcast tree of each source, for container frames.
 
-Each source has a tree, found by a breadth-first search that expands each level in ascending order of peer
-IDs. So a peer's parent has the lowest ID among its neighbours that are one hop nearer to the source. Every
-peer computes the same trees, of which it needs only its own position.
+Each source has its own tree. In it, a peer's parent is the neighbour that is one hop nearer to the source;
+the lowest peer ID breaks ties. Every peer computes the same trees, but needs only its own parent and
+children.
 
-A search for each source would take seconds with a thousand peers, whenever two of them connect. So
-``_parents_of_leaf`` finds one receiver's parents in all trees together. It goes through rising distances, and
-through the receiver's neighbours by peer ID, and each neighbour takes the sources that it reaches first. In
-the cycle 1-2-3-4-1, receiver 1 has the neighbours 2 and 4. At distance 0, each takes itself as a source. At
-distance 1, both reach source 3, and 2 takes it.
+A breadth-first search for each source would take seconds with a thousand peers, whenever two of them connect.
+So ``_parents_of_leaf`` finds one receiver's parents in all trees together. It goes through the distances 0,
+1, 2 and so on. At each distance, the receiver's neighbours take turns by peer ID, and each becomes the parent
+for the remaining sources within that distance of it.
+
+For example, in the cycle 1-2-3-4-1, receiver 1 has the neighbours 2 and 4. At distance 0, each of them
+becomes the parent for its own broadcasts. At distance 1, both reach source 3, and 2 becomes the parent.
+
+A host without a daemon is not in the graph, but its kernel still forwards frames. Callers identify it by the
+set of its former neighbours. It is a *leaf* in the trees of other sources, and its own tree starts at these
+neighbours.
 
 Private methods identify a peer by its bit position, and a set of peers is an integer: ``a & ~b`` is a
 difference, and ``bits`` lists the members. ``_edges[peer]`` is the set of that peer's neighbours.
-
-Hosts without a daemon are not in the graph, but their kernels still forward frames. They are known by their
-former neighbours, and are leaves in the trees of others. Their own tree starts at these neighbours.
 """
 
 from collections import defaultdict
@@ -48,18 +51,23 @@ class BroadcastTrees:
         self._lower = sum(1 << bit for bit, name in enumerate(graph.names) if name < me)
         """The peers with a lower peer ID, which win over this host as parents."""
         self._within = _within(graph.mutual)
-        """``_within[d][peer]`` is the set of peers at most ``d`` hops from ``peer``; a row is a ``reach``."""
+        """``_within[d][peer]`` is the set of peers at most ``d`` hops from ``peer``. The code calls the row
+        ``_within[d]`` a ``reach``."""
         self._reachable = 0 if self._me is None else self._within[-1][self._me]
         self._masks: dict[frozenset[PeerName], int] = {}  # the cache of ``_mask``
         self._searches: dict[int, list[int]] = {}  # the cache of ``_search``
 
     def position(self, source: PeerName) -> TreePosition:
-        """Our position in the tree of a source; without parent and children if it cannot reach us."""
+        """Our position in the tree of a source; ``NOT_IN_TREE`` if the source cannot reach us."""
         return self._positions.get(source, NOT_IN_TREE)
 
     @cached_property
     def _positions(self) -> dict[PeerName, TreePosition]:
-        """Many sources share a position, so they are grouped by parent, and then split by each child."""
+        """Our position in the tree of each source.
+
+        Many sources share a position. So the sources are grouped by our parent, and then each of our children
+        splits every group into the sources that we forward to it, and the rest.
+        """
         if self._me is None:
             return {}
         names, own = self._names, 1 << self._me
@@ -77,7 +85,10 @@ class BroadcastTrees:
         return {names[source]: position for sources, position in groups for source in bits(sources)}
 
     def position_from(self, start: frozenset[PeerName]) -> TreePosition:
-        """Our position in the tree of a source that had these neighbours; no parent if we are one of them."""
+        """Our position in the tree of a source without a daemon, whose former neighbours are ``start``.
+
+        If we are one of these neighbours, the parent is None, because the frames come from the source itself.
+        """
         me, nearer = self._me, 0  # ``nearer``: the peers that the search has reached before this round
         if me is None:
             return NOT_IN_TREE
@@ -92,21 +103,27 @@ class BroadcastTrees:
         return NOT_IN_TREE
 
     def nearest(self, start: frozenset[PeerName], candidates: frozenset[PeerName]) -> PeerName | None:
-        """The candidate nearest to ``start``; the lowest peer ID breaks ties. It is the parent of a leaf next
-        to the candidates."""
+        """The candidate that is nearest to any peer in ``start``; the lowest peer ID breaks ties.
+
+        If the candidates are the neighbours of a leaf, the result is the leaf's parent for frames from
+        ``start``.
+        """
         wanted = self._mask(candidates)
         by_distance = (reached & wanted for reached in self._search(self._mask(start)))
         return self._lowest(next(filter(None, by_distance), 0))
 
     def sources_for_leaf(self, neighbours: frozenset[PeerName]) -> frozenset[PeerName]:
-        """The sources whose frames we, rather than other neighbours of this leaf, forward to it."""
+        """The sources in whose trees we are the parent of a leaf with these neighbours."""
         sources = 0 if self._me is None else self._parents_of_leaf(self._mask(neighbours)).get(self._me, 0)
         return frozenset(self._names[source] for source in bits(sources))
 
     def behind_children(
         self, among: frozenset[PeerName]
     ) -> Mapping[PeerName, Mapping[PeerName, frozenset[PeerName]]]:
-        """By source and child of ours: the peers ``among`` these that get its frames through that child."""
+        """Find out behind which of our children the peers in ``among`` are, in each source's tree.
+
+        ``result[source][child]`` has the peers that get the source's frames through that child.
+        """
         chosen, names = self._mask(among), self._names
         behind: dict[PeerName, dict[PeerName, list[PeerName]]] = defaultdict(lambda: defaultdict(list))
         for peer, by_child in self._sources_through_children(chosen).items():
@@ -122,7 +139,10 @@ class BroadcastTrees:
     def children_toward_leaves(
         self, leaves: Iterable[frozenset[PeerName]]
     ) -> Mapping[PeerName, set[PeerName]]:
-        """By source: our children through which its frames reach these leaves, given by their neighbours."""
+        """By source, our children through which its frames reach any of these leaves.
+
+        Each leaf is given as the set of its neighbours.
+        """
         parents: dict[int, int] = defaultdict(int)
         for neighbours in {self._mask(neighbours) for neighbours in leaves}:
             for peer, sources in self._parents_of_leaf(neighbours).items():
@@ -135,7 +155,11 @@ class BroadcastTrees:
         return by_source
 
     def _parents_of_leaf(self, neighbours: int, without: int = 0) -> dict[int, int]:
-        """By neighbour of a receiver: the sources whose frames it forwards there, except ``without``."""
+        """The parents of a receiver with these ``neighbours``, in the trees of all sources except
+        ``without``.
+
+        ``result[neighbour]`` is the set of sources for which that neighbour is the parent.
+        """
         unassigned = self._reachable & ~without
         candidates = sorted(bits(neighbours), key=self._names.__getitem__) if unassigned else []
         by_parent: dict[int, int] = defaultdict(int)
@@ -148,7 +172,7 @@ class BroadcastTrees:
 
     @cached_property
     def _sources_by_child(self) -> dict[int, int]:
-        """By child of ours: the sources whose frames we forward to it."""
+        """``result[child]`` is the set of sources whose frames we forward to that neighbour."""
         if self._me is None:
             return {}
         by_child = {}
@@ -159,10 +183,11 @@ class BroadcastTrees:
         return by_child
 
     def _sources_through_children(self, among: int) -> dict[int, dict[int, int]]:
-        """By peer and child of ours: the sources whose frames reach the peer through that child.
+        """``result[peer][child]`` is the set of sources whose frames reach the peer through that child of
+        ours.
 
-        Contains these peers and those on the shortest paths to them, computed from the nearest to the
-        farthest.
+        The result covers the peers in ``among``, and the peers on our shortest paths to them. Each peer's
+        entry follows from the entries of its parents, so the nearest peers are computed first.
         """
         by_peer: dict[int, dict[int, int]] = {}
         for distance, level in enumerate(self._on_paths_to(among)):
@@ -176,9 +201,10 @@ class BroadcastTrees:
         return by_peer
 
     def _on_paths_to(self, among: int) -> list[int]:
-        """The peers on shortest paths from us to these peers, by distance from 1 on."""
+        """The peers on our shortest paths to the peers in ``among``: one set for each distance, from 1 on."""
         reached = [] if self._me is None else [reach[self._me] for reach in self._within]
-        # From the farthest level inwards: a peer is on a path if it is wanted, or next to one that is behind.
+        # Go from the farthest level inwards. A peer is on a path if it is in ``among``, or has a neighbour
+        # in ``behind``: the peers of the next farther level that are on a path.
         paths, behind = [], 0
         for nearer, farther in reversed(list(pairwise(reached))):
             behind = farther & ~nearer & (among | _union(self._edges, behind))
@@ -196,7 +222,8 @@ class BroadcastTrees:
         for parent in neighbours:
             if not unassigned:
                 break
-            # The sources that are nearer to this neighbour than to the peer; the lowest such is the parent.
+            # Find the sources that are nearer to this neighbour than to the peer. The neighbours come in the
+            # order of peer IDs, so this neighbour is the parent for those that are still unassigned.
             nearer = 0
             for reach in self._within:
                 nearer |= reach[parent] & ~reach[peer]
@@ -216,10 +243,11 @@ class BroadcastTrees:
         return mask
 
     def _lowest(self, mask: int) -> PeerName | None:
+        """The lowest peer ID in this set; None if it is empty."""
         return min((self._names[bit] for bit in bits(mask)), default=None)
 
     def _search(self, start: int) -> list[int]:
-        """By distance: the peers that are no farther from ``start``."""
+        """``result[d]`` is the set of peers at most ``d`` hops from any peer in ``start``."""
         found = self._searches.get(start)
         if found is None:
             found = self._searches[start] = [_union(reach, start) for reach in self._within] if start else []
@@ -227,12 +255,16 @@ class BroadcastTrees:
 
 
 _adjacent = lru_cache(maxsize=MAX_PEERS)(bits)
-"""Most peers have the same neighbours as in the last computation."""
+"""``bits`` with a cache, because most peers have the same neighbours as in the last computation."""
 
 
 def _within(edges: list[int]) -> list[list[int]]:
-    """Each distance adds what the neighbours have reached, until nothing changes. A peer that has reached all
-    ``connected`` peers is skipped, which makes a full mesh cheap."""
+    """Compute the table ``BroadcastTrees._within``.
+
+    At each further distance, a peer reaches everything that its neighbours have reached. This repeats until
+    nothing changes. A peer that has reached all ``connected`` peers is skipped, which makes a full mesh
+    cheap.
+    """
     connected = _union(edges, (1 << len(edges)) - 1)
     adjacent = [
         _adjacent(neighbours) if neighbours | 1 << peer != connected else []

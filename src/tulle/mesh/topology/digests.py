@@ -2,8 +2,9 @@
 
 In a large mesh, sending all descriptions every 30 seconds would be most of the traffic of an idle peer. A
 digest of their versions is enough if nothing was lost. A peer that receives a different digest replies with
-all descriptions, unless the difference is only a change in flight. What it is missing itself arrives when it
-sends its own digest. Weave Net peers always receive complete descriptions.
+all descriptions, unless the difference is only a change in flight. The repair works in one direction: the
+replying peer gets what it lacks only when it sends its own digest. Weave Net peers always receive complete
+descriptions.
 """
 
 from collections.abc import Iterable
@@ -18,7 +19,7 @@ CHANNEL = "tulle-topology"
 REPLY_INTERVAL_SECONDS = 10.0
 """The shortest time between two complete replies to the same neighbour."""
 
-_DESCRIPTION = Struct(">QQQH")
+_DESCRIPTION = Struct(">QQQH")  # peer ID, UID, version, short id
 _NO_SHORT_ID = 0xFFFF
 
 
@@ -33,10 +34,14 @@ def digest(peers: Iterable[PeerSummary]) -> bytes:
 
 
 class DigestReplies:
-    """Decides which digests need a reply. Times are monotonic seconds."""
+    """Decides which differing digests get a reply, for the topology and for the other channels.
+
+    A reply is expensive, so a neighbour gets at most one in ``REPLY_INTERVAL_SECONDS``. Times are monotonic
+    seconds.
+    """
 
     def __init__(self) -> None:
-        self._differed_once: set[PeerName] = set()
+        self._differed_once: set[PeerName] = set()  # the neighbours whose next differing digest gets a reply
         self._replied_at: dict[PeerName, float] = {}
 
     def must_reply(self, neighbour: PeerName, quiet: bool, now: float) -> bool:
@@ -63,7 +68,8 @@ class DigestReplies:
         self._differed_once.add(neighbour)
 
     def reset(self) -> None:
-        """The topology has changed, and peers may have been removed: reply to all neighbours again."""
+        """The topology has changed, and peers may have been removed: lift the rate limit for all
+        neighbours."""
         self._replied_at.clear()
 
     def matches(self, neighbour: PeerName) -> None:

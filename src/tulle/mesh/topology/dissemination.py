@@ -1,21 +1,26 @@
 """Sends changes of the topology to the neighbours that need them.
 
-In a full mesh, each peer sends its description directly to all others. Plain gossip would forward it to
-random neighbours, and each would receive it many times. Two rules avoid that:
+A change is a new *description*: a peer's versioned list of its own links. In a full mesh, each peer sends its
+description directly to all others. Plain gossip would also forward it to random neighbours, and each peer
+would receive it many times. Two rules avoid that:
 
 - For each description, we remember which neighbours have it, and do not send it to them again (``Receipts``).
-- tulle peers forward changes to all neighbours that the sender is not connected to, so we know who has
-  received them from the sender already (``Fanout``).
+- If a tulle peer sends us a change, we know that its other neighbours get the change too. So we forward a
+  change only to the neighbours that have no link to its sender (``Fanout``).
 
-Changes are delayed for a moment, longer while there are many, so that several of them make one message. A
-byte rate limits the work in large meshes. When a link fails or ends, descriptions that may have been lost
-with it are sent again. While a neighbour does not reply, its changes wait: they would be outdated on arrival.
+A change takes these steps:
 
 1. ``changed`` (our own change) or ``receive`` adds the described peer to ``_pending`` for some neighbours.
-2. ``tick`` moves it into the link's queue, or into ``_held`` until the neighbour replies (``release``).
+2. After a short delay, ``tick`` moves it into each link's queue. The delay combines several changes into one
+   message. It grows while there are many changes, and above a byte rate, which limits the work in large
+   meshes.
 3. When the socket is writable, ``payloads`` encodes the current descriptions that the neighbour still lacks.
 
-``_sources`` records from which neighbour and when each description came, to tell what a failed link has lost.
+While a neighbour does not reply to a probe, step 2 puts its changes into ``_held`` instead, because they
+would be outdated on arrival. ``release`` queues them later.
+
+When a link fails or ends, the descriptions that may have been lost on it are sent again. To find them,
+``_sources`` records from which neighbour and when each description came.
 """
 
 import math
@@ -41,8 +46,8 @@ from tulle.mesh.wire_protocol.weave.topology import decode_topology, encode_topo
 
 CHANNEL = "topology"
 
-FIRST_DELAY_SECONDS = 0.02
-MIN_INTERVAL_SECONDS = 0.25
+FIRST_DELAY_SECONDS = 0.02  # the shortest delay of a change
+MIN_INTERVAL_SECONDS = 0.25  # the interval between two messages after a quiet time
 MAX_INTERVAL_SECONDS = 1.0
 INTERVAL_SECONDS_PER_NEIGHBOUR = 0.1
 """While there are many changes, the interval between messages grows up to the larger of
@@ -62,7 +67,7 @@ IN_FLIGHT_SECONDS = 3.0
 
 BURST_BYTES = 1024 * 1024
 BYTES_PER_SECOND = 256 * 1024
-_CONNECTIONS_PER_PAYLOAD = 10_000
+_CONNECTIONS_PER_PAYLOAD = 10_000  # see ``_split``
 
 
 class _EndedLink(NamedTuple):
@@ -73,6 +78,8 @@ class _EndedLink(NamedTuple):
 
 
 class TopologyGossip:
+    """Merges received descriptions, and schedules what each neighbour gets. ``TopologyUpdates`` calls it."""
+
     def __init__(
         self,
         topology: Topology,
@@ -91,7 +98,7 @@ class TopologyGossip:
         # Requests the descriptions that have not arrived.
         self._missing_peers = MissingPeers(topology, routes, links, rng, self._request)
         self._corrections = SelfCorrections()  # when to correct a wrong description of this host
-        self._ended_links: dict[PeerName, _EndedLink] = {}
+        self._ended_links: dict[PeerName, _EndedLink] = {}  # by former neighbour, in case it reconnects
         self._pending: dict[PeerName, set[PeerName]] = {}
         """By neighbour, the peers whose descriptions it gets at ``_send_at``."""
         self._held: dict[PeerName, set[PeerName]] = {}
@@ -107,9 +114,10 @@ class TopologyGossip:
     def neighbour_up(self, peer: PeerName, now: Instant) -> None:
         """There is a link to this peer. Schedule the descriptions that it needs from us.
 
-        These are the pending changes that ``Fanout`` expects us to forward, and what an earlier link lost.
+        These are the pending changes that ``Fanout`` expects us to forward to it, and the descriptions that
+        may have been lost on its previous link.
         """
-        # A new link suggests that an outage is over. Data on the silent links shows which have survived it.
+        # A new link suggests that an outage is over. Sending on the silent links shows which survived it.
         for neighbour in list(self._held):
             self.release(neighbour)
         self._receipts.neighbour_up(peer)
@@ -124,6 +132,8 @@ class TopologyGossip:
             self._schedule(peer, self._fanout.not_neighbours_of(peer, news), now)
 
     def neighbour_down(self, peer: PeerName, now: Instant) -> None:
+        """A link has ended. Remember what the peer may have missed, and repeat what it may not have
+        forwarded."""
         recent = now.mono - RECENT_SECONDS
         sent = self._receipts.neighbour_down(peer) & self._sources.since(recent)
         unsent = self._pending.pop(peer, set()) | self._held.pop(peer, set())
@@ -148,7 +158,11 @@ class TopologyGossip:
         self._schedule_for_all(news, None, now)
 
     def expedite_failure(self, before: PeerSummary | None, after: PeerSummary, now: Instant) -> None:
-        """If this change reports a failed link, repeat what its ends may lack, and send everything early."""
+        """React to a changed description if it reports that frames have stopped on a link.
+
+        The link's two ends may have missed recent descriptions. So each end that is our neighbour gets those
+        that it may lack. Unless the link flaps, all pending changes are also sent early.
+        """
         failed = failed_links(before, after)
         for ends in failed:
             self._fanout.link_failed(*ends)
@@ -202,11 +216,11 @@ class TopologyGossip:
     def payloads(
         self, link: Link, keys: frozenset[PeerName] | None, native_format: bool, now: Instant
     ) -> list[bytes]:
-        """The messages for a neighbour: all descriptions (``keys`` None), or the descriptions in ``keys``
-        that it lacks.
+        """Encode descriptions for a neighbour.
 
-        Peers that are known only by name are included if they are in ``keys``: the neighbour replies with
-        their descriptions.
+        If ``keys`` is None, it gets all descriptions. Otherwise it gets the descriptions of the peers in
+        ``keys`` that it lacks. These may include placeholders, the empty descriptions of peers of which only
+        the ID is known. A placeholder is a request: the neighbour replies with the real description.
         """
         peers = self._topology.peers
         if keys is None:
@@ -271,6 +285,7 @@ class TopologyGossip:
     # -- internals ---------------------------------------------------------------------------------------
 
     def _request(self, neighbour: PeerName, name: PeerName) -> None:
+        """Ask a neighbour for the description of ``name``, by sending it our empty one."""
         self._receipts.remove(neighbour, name)  # a request may be repeated
         self._queue(neighbour, name)
 
@@ -281,6 +296,7 @@ class TopologyGossip:
             self._wake(link)
 
     def _schedule(self, neighbour: PeerName, names: Iterable[PeerName], now: Instant) -> None:
+        """Add the descriptions of these peers to ``_pending``, and set the timer if it is not running."""
         self._pending.setdefault(neighbour, set()).update(names)
         if self._send_at == math.inf:
             allowed_at = max(self._sent_at + self._interval, self._budget.ready_at(now.mono, 0))
@@ -292,18 +308,23 @@ class TopologyGossip:
             self._schedule(neighbour, news, now)
 
     def _forward_failure(self, name: PeerName, sender: Link, now: Instant) -> None:
-        """Send a description with a failed link to all tulle neighbours that the sender has no link to, even
-        if ``Fanout`` leaves that to other peers: the same failure may have cut these off."""
+        """Send a description that reports a failed link to all tulle neighbours without a link to the sender.
+
+        ``Fanout`` may leave some of these neighbours to other peers, but the same failure may have cut those
+        peers off.
+        """
         for neighbour in self._links.natives() - self._fanout.neighbours_of(sender.peer) - {sender.peer}:
             self._schedule(neighbour, (name,), now)
 
     def _send_newer(
         self, sender: Link, outdated: Iterable[PeerName], received: Iterable[PeerSummary], now: Instant
     ) -> None:
-        """Send our newer descriptions to a neighbour with outdated copies.
+        """Reply with our newer descriptions to a neighbour that has sent outdated ones.
 
-        Descriptions that are in flight, or of its own neighbours, reach it anyway. They are sent only if its
-        copy has another UID: it mistakes an earlier run for the current run, or sent a request (UID 0).
+        Two kinds of descriptions are left out, because they reach the neighbour anyway: recent ones, which
+        are still in flight, and those of its own neighbours. But a description is always sent if the
+        neighbour's copy has another UID. The neighbour then mistakes an earlier run of that peer for the
+        current run, or has sent a request (UID 0).
         """
         if sender.peer is None or not sender.is_up:
             return
@@ -315,14 +336,22 @@ class TopologyGossip:
         self._schedule(sender.peer, self._fanout.not_neighbours_of(sender.peer, stable).union(other_uid), now)
 
     def _resend(self, source: PeerName, lost: Iterable[PeerName], now: Instant) -> None:
-        """``source`` has lost its connections to these peers: send them what it may not have forwarded."""
+        """``source`` has lost its connections to the peers in ``lost``, and may not have forwarded changes to
+        them.
+
+        Those that are our neighbours get the descriptions that we have recently received from ``source``.
+        """
         neighbours = self._links.up.keys() & lost
         if neighbours and (names := self._sources.received_from(source, now.mono - RECENT_SECONDS)):
             for neighbour in neighbours:
                 self._schedule(neighbour, names, now)
 
     def _update_receipts(self, sender: Link, received: Iterable[PeerSummary], now: Instant) -> None:
-        """Record which descriptions the sender has. It may have fewer than we thought, if it removed some."""
+        """Record which of our current descriptions the sender has, from the descriptions that it has sent.
+
+        This can also withdraw a receipt, because the sender may have removed a peer since we sent its
+        description.
+        """
         known, recent, same = self._topology.peers, now.mono - IN_FLIGHT_SECONDS, []
         for theirs in received:
             if (ours := known.get(theirs.name)) is None:

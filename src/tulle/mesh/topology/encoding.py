@@ -1,17 +1,19 @@
 """Encodes the topology for tulle peers.
 
-A description that we already have is recognized by its version, and its connections are not parsed again. New
-ones are forwarded as the same bytes. So each description is parsed and written only once, however many
-neighbours send or need it.
+A description that we already have is recognized by its version, and its connections are not parsed again. A
+new description is forwarded as the bytes that arrived. So each description is parsed and written only once,
+however many neighbours send or need it.
 
-A payload is a sequence of records, with all numbers in big-endian order::
+A payload is a sequence of records, one for each description. These are the fields of a record, with their
+sizes in bytes; numbers are big-endian::
 
-    name 6 | uid 8 | version 8 | short id 2 (0xffff: none) | form 1 | length of nickname 2 | of the rest 4
-    nickname in UTF-8 | connections
+    peer ID 6 | uid 8 | version 8 | short id 2 (0xffff: none) | form 1
+    length of the nickname 2 | length of the connections 4 | nickname in UTF-8 | connections
 
-Each connection is 8 bytes (48 bits of name, then flags: 1 outbound, 2 established) and an address. In form 0
-this is an IPv4 address (4 bytes) and a port (2). In form 1, for peers with any other address, it is one byte
-of length and text.
+Each connection has the other end's peer ID (6 bytes), flags (2 bytes: 1 outbound, 2 established) and an
+address. The record's *form* says how all its addresses are written. In form 0, each is an IPv4 address (4
+bytes) and a port (2). In form 1, which a record needs if it has any other address, each is a length byte and
+text.
 """
 
 from collections.abc import Iterable, Iterator, Mapping
@@ -38,7 +40,7 @@ _CACHE_SIZE = 1 << 15
 
 
 class Descriptions:
-    """Caches the bytes of descriptions. ``known``: the current descriptions."""
+    """Encodes and decodes descriptions, and caches their bytes. ``known``: a live view of the topology's."""
 
     def __init__(self, known: Mapping[PeerName, PeerSummary]) -> None:
         self._known = known
@@ -50,7 +52,8 @@ class Descriptions:
     def decode(self, payload: bytes) -> list[PeerSummary]:
         """The descriptions in a payload, one for each peer. Raises BadMessage.
 
-        For a version that we have, the list has our own object. An older version comes without connections.
+        Only new versions are parsed completely. For a version that we already have, the list contains our own
+        object. For an older version, it contains a description without nickname and connections.
         """
         peers: dict[PeerName, PeerSummary] = {}
         connection_count = start = 0
@@ -70,6 +73,7 @@ class Descriptions:
             self._cached.pop(name, None)
 
     def _record(self, peer: PeerSummary) -> bytes:
+        """The bytes of this description, from the cache if possible."""
         kept = self._cached.get(peer.name)
         if kept is not None and kept[0] is peer:
             return kept[1]
@@ -91,9 +95,9 @@ class Descriptions:
             raise BadMessage("a description of a peer is cut off")
         ours = self._known.get(int.from_bytes(raw, "big"))  # type: ignore[call-overload]
         if ours is not None and (ours.version, ours.uid, ours.short_id) == (version, uid, short_id):
-            return ours, end
+            return ours, end  # the version that we have
         head = _read_head(raw, uid, version, short_id)
-        if ours is not None and not supersedes(head, ours):
+        if ours is not None and not supersedes(head, ours):  # not newer, so the rest need not be parsed
             return (head if supersedes(ours, head) else ours), end
         record = payload[start:end]
         peer = _read_rest(head, record, form, _HEAD.size + nickname_size)

@@ -1,13 +1,16 @@
-"""Decides which neighbours receive a change of the topology from us.
+"""Decides to which neighbours we forward a change of the topology, so that each peer gets only few copies.
 
-tulle peers that are connected to the sender of a change receive it from the sender. Each of the others
-receives it from two peers that have it; every peer computes the same two. Weave Net peers follow no such
-rule, so we forward a change from one of them to all tulle neighbours, and send them changes at random.
+The *sender* is the neighbour from which we have received the change. If it runs tulle:
 
-A failed link stays in the topology until it times out. Nothing is expected to arrive over it.
+- The tulle peers that have a link to the sender get the change from the sender. We skip them.
+- Each other tulle peer gets it from two of the sender's neighbours. All peers compute the same two
+  (``_is_our_turn``).
 
-``candidates`` is a bit set of the native neighbours that have got the change from its sender, and so could
-forward it as well as we.
+Weave Net follows no such rule. So a change from a Weave Net sender goes to all our tulle neighbours, and our
+Weave Net neighbours get changes at random.
+
+A link on which frames have stopped stays in the topology until it times out. This module treats it as
+missing, because no change is expected to arrive over it.
 """
 
 from collections.abc import Iterable
@@ -25,6 +28,8 @@ SENDERS_PER_PEER = 2
 
 
 class Fanout:
+    """Applies these rules to the current topology, and remembers which of its links have failed."""
+
     def __init__(self, topology: Topology, routes: Routes, links: LinkTable, rng: Random) -> None:
         self._topology = topology
         self._routes = routes
@@ -56,9 +61,9 @@ class Fanout:
         weave_peers = self._links.up.keys() - natives
         chosen = natives
         if sender in natives:
-            reached = self.neighbours_of(sender)
-            candidates = self._topology.graph.mask(natives & reached)
-            chosen = {name for name in natives - reached if self._is_our_turn(name, candidates)}
+            linked_to_sender = self.neighbours_of(sender)
+            candidates = self._topology.graph.mask(natives & linked_to_sender)
+            chosen = {name for name in natives - linked_to_sender if self._is_our_turn(name, candidates)}
         if weave_peers:
             random = random_neighbours(self._routes, self._rng, self._links.up.keys(), sender)
             chosen |= weave_peers.intersection(random)
@@ -69,9 +74,9 @@ class Fanout:
         natives = self._links.natives()
         if sender not in natives:
             return True
-        reached = self.neighbours_of(sender)
-        candidates = self._topology.graph.mask(natives & reached - {neighbour})
-        return neighbour not in reached and self._is_our_turn(neighbour, candidates)
+        linked_to_sender = self.neighbours_of(sender)
+        candidates = self._topology.graph.mask(natives & linked_to_sender - {neighbour})
+        return neighbour not in linked_to_sender and self._is_our_turn(neighbour, candidates)
 
     def neighbours_of(self, name: PeerName | None) -> set[PeerName]:
         """The peers that this peer has connections to, except over failed links."""
@@ -86,8 +91,9 @@ class Fanout:
     def _is_our_turn(self, neighbour: PeerName, candidates: int) -> bool:
         """Whether we are one of the peers that forward changes to this neighbour.
 
-        The candidates are sorted in a different order for each neighbour, which distributes the work. All
-        peers compute the same order, so at least one forwards the change.
+        ``candidates`` is a bit set of our tulle neighbours that have got the change from its sender too, and
+        so could forward it instead of us. The candidates are sorted in a different order for each neighbour,
+        which distributes the work. All peers compute the same order, so at least one forwards the change.
         """
         graph = self._topology.graph
         ours = _rank(self._me, neighbour)
@@ -101,5 +107,5 @@ class Fanout:
 
 
 def _rank(sender: PeerName, listener: PeerName) -> int:
-    """The position of ``sender`` among the peers that may forward changes to ``listener``: a hash."""
+    """A hash that orders the peers that may forward changes to ``listener``. The lowest values forward."""
     return (sender ^ listener * 0x9E3779B1) * 0xC2B2AE3D27D4EB4F & 0xFFFFFFFFFFFFFFFF

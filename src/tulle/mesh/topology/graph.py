@@ -14,8 +14,9 @@ from operator import ne
 from tulle.mesh.peer_summary import PeerSummary
 from tulle.mesh.peername import UNKNOWN_PEER, PeerName
 
-_FEW = 12
+_FEW = 12  # up to this many ones, ``bits`` extracts them one by one
 _IN_BYTE = [tuple(bit for bit in range(8) if byte >> bit & 1) for byte in range(256)]
+"""The positions of the ones in each byte."""
 
 
 def bits(mask: int) -> list[int]:
@@ -36,8 +37,12 @@ def bits(mask: int) -> list[int]:
 
 
 class Graph:
-    """The lists are indexed by a peer's bit position. There are three counters of changes, because most
-    updates do not affect container frames."""
+    """The connections of all peers. ``names``, ``listed`` and ``mutual`` are indexed by a peer's bit
+    position.
+
+    Users cache their results until a counter of changes increases. There are three counters, because most
+    updates do not affect container frames.
+    """
 
     def __init__(self) -> None:
         self.generation = 0
@@ -83,6 +88,7 @@ class Graph:
         return bit is not None and self._established[bit] != self.mutual[bit]
 
     def contradicted(self) -> list[PeerName]:
+        """All peers for which ``is_contradicted`` is true."""
         return list(compress(self.names, map(ne, self._established, self.mutual, strict=True)))
 
     def has_lost_half(self, name: PeerName) -> bool:
@@ -164,13 +170,14 @@ class Graph:
         return bit
 
     def _set(self, own_bit: int, listed: int, established: int) -> None:
+        """Replace the bit sets of one peer, and update ``mutual`` at both ends of each changed connection."""
         self.generation += listed != self.listed[own_bit]
         changed = established ^ self._established[own_bit]
         self.claims_generation += bool(changed)
         self.listed[own_bit] = listed
         self._established[own_bit] = established
         for other in bits(changed):
-            if not self._established[other] >> own_bit & 1:  # it was not mutual, and does not become so
+            if not self._established[other] >> own_bit & 1:  # not mutual, neither before nor now
                 continue
             self.mutual_generation += 1
             self.mutual[own_bit] ^= 1 << other

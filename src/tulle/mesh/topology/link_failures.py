@@ -1,9 +1,9 @@
-"""Tells a link that has just failed from one that flaps, so that only the first is reported urgently.
+"""Decides whether the report of a failed link is urgent: it is if the link was stable, but not if it flaps.
 
-Failover waits for the report of a failure at every hop, so that report skips the usual interval.
-The reports of a flapping link keep the interval, or one overloaded host would keep all others busy.
-
-A failure shows as a difference between two descriptions of a peer.
+A link has failed if a peer's new description lists it as not established, and the previous description listed
+it as established. Failover waits until that report has crossed the cluster, so each host forwards an urgent
+report without the usual interval. The reports of a flapping link keep the interval. Otherwise one overloaded
+host would keep all others busy.
 """
 
 from collections.abc import Iterable
@@ -14,12 +14,16 @@ from tulle.mesh.peername import PeerName
 
 FLAP_SECONDS = 10.0  # a link flaps if it fails again within this time
 STARTUP_SECONDS = 60.0
-"""A daemon that has just joined is busy with the state of the cluster, and may miss probes."""
+"""For this long after a daemon has joined, the failures of its links are not counted. It is busy with the
+state of the cluster, and may miss probes."""
 _MAX_LINKS = 4096
 
 
 def failed_links(before: PeerSummary | None, after: PeerSummary) -> list[tuple[PeerName, PeerName]]:
-    """The open connections on which frames have stopped, according to a peer's new description."""
+    """The open connections on which frames have stopped, according to a peer's new description.
+
+    Each is a pair of the described peer and the link's other end.
+    """
     broken = {link.name for link in after.connections if not link.established}
     if before is None or not broken:
         return []
@@ -34,7 +38,7 @@ class LinkFailures:
     def __init__(self) -> None:
         self._failed_at: dict[tuple[PeerName, PeerName], float] = {}
         self.count = 0
-        """How many reports were urgent, and concerned no daemon that is still starting."""
+        """The number of urgent reports so far, except those about the links of daemons that are starting."""
         self._starting = Kept[PeerName](STARTUP_SECONDS)
         """The hosts whose daemons have just started."""
 
@@ -43,7 +47,10 @@ class LinkFailures:
             self._starting.drop(host)
 
     def is_urgent(self, before: PeerSummary | None, after: PeerSummary, now: float) -> bool:
-        """Whether a new description reports that frames have stopped on a stable, open connection."""
+        """Whether a new description reports that frames have stopped on a stable, open connection.
+
+        This also records the failure, so call it once for each new description.
+        """
         # The peer is new, has restarted, or has not described itself before.
         if before is None or before.uid != after.uid or not before.version:
             self._starting.put(after.name, after.name, now)

@@ -18,6 +18,8 @@ ANNOUNCE_SECONDS = 0.1
 
 
 class TopologyMaintenance:
+    """Does that work after each change, with two timers."""
+
     def __init__(
         self, topology: Topology, load: Load, rng: Random, emit: Callable[[MeshEvent], None]
     ) -> None:
@@ -25,9 +27,9 @@ class TopologyMaintenance:
         self._rng = rng
         self._emit = emit
         self._load = load
-        self._announce_at = math.inf
+        self._announce_at = math.inf  # when to emit ``TopologyChanged``
         self._announced_at = -math.inf
-        self._garbage_at = math.inf
+        self._garbage_at = math.inf  # when to remove the unreachable peers
 
     def next_deadline(self) -> float:
         return min(self._announce_at, self._garbage_at)

@@ -39,9 +39,10 @@ def random_neighbours(
 def gossip_recipients(
     routes: Routes, rng: Random, allowed: Collection[PeerName], skip: PeerName | None
 ) -> list[PeerName]:
-    """The ``random_neighbours``, plus each neighbour that has fewer links than the number of those chosen.
+    """The neighbours that get new gossip: the ``random_neighbours``, and all neighbours with few links.
 
-    Random choice reaches a host only if many peers can choose it. A host behind NAT may have just its relay.
+    "Few" is fewer than the number of random neighbours. Random choice reaches a host reliably only if many
+    peers can choose it, and a host behind NAT may have only the link to its relay.
     """
     chosen = random_neighbours(routes, rng, allowed, skip)
     others = sorted(set(allowed).difference(chosen, (skip,)))

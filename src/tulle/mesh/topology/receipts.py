@@ -1,5 +1,7 @@
-"""Remembers which neighbours already have the current topology description of each peer, and who sent it to
-us, so that gossip does not send it to them again.
+"""The bookkeeping of ``dissemination`` about the current description of each peer in the topology.
+
+``Receipts`` remembers which neighbours already have a description, so that they do not get it again.
+``DescriptionSources`` remembers from which neighbour and when it came.
 """
 
 from collections.abc import Iterable, Iterator
@@ -66,6 +68,7 @@ class Receipts:
         return [name for name in names if not holders.get(name, 0) & mask]
 
     def _mask(self, neighbour: PeerName | None) -> int:
+        """The bit of this neighbour; 0 if it is unknown."""
         slot = self._slots.get(neighbour) if neighbour is not None else None
         return 0 if slot is None else 1 << slot
 

@@ -1,6 +1,7 @@
 """Requests missing descriptions of peers, and corrects wrong descriptions of this peer.
 
-A peer is known only by name while others list a connection to it, but its own description has not arrived.
+A *description* is a peer's versioned list of its own links. It is missing while other peers list a connection
+to that peer, but the peer's own description has not arrived.
 """
 
 import math
@@ -12,18 +13,19 @@ from tulle.mesh.peername import PeerName
 from tulle.mesh.topology.routes import Routes
 from tulle.mesh.topology.topology import Topology
 
-REQUEST_SECONDS = 1.0
+REQUEST_SECONDS = 1.0  # the first interval between requests, which doubles each time
 MAX_REQUEST_SECONDS = 30.0
-MAX_REQUESTED = 64
-CORRECTION_SECONDS = 1.0
+MAX_REQUESTED = 64  # descriptions that are requested together
+CORRECTION_SECONDS = 1.0  # the first interval between corrections, which doubles each time
 MAX_CORRECTION_SECONDS = 30.0
 
 
 class MissingPeers:
-    """Requests the descriptions of peers that are known only by name.
+    """Requests missing descriptions until they arrive.
 
-    A request is an empty description of the peer, sent to a tulle neighbour: peers reply to outdated
-    descriptions with newer ones. The next hop to the missing peer is the most likely to have its description.
+    Peers reply to an outdated description with their newer one. So a request is simply an empty description
+    of the missing peer. It goes to the next hop to that peer, which is the most likely to have the
+    description, or to a random tulle neighbour if the next hop does not run tulle.
     """
 
     def __init__(
@@ -61,7 +63,11 @@ class MissingPeers:
             self._request(hop if hop in natives else self._rng.choice(natives), name)
 
     def _missing(self) -> set[PeerName]:
-        """Includes peers known only from a handshake, whose link closed before they described themselves."""
+        """The peers whose descriptions are missing.
+
+        They include peers that are known only from a handshake, and whose link closed before they described
+        themselves.
+        """
         undescribed = {name for name, peer in self._topology.peers.items() if peer.version == 0}
         return self._topology.placeholders | (undescribed - self._links.up.keys() - {self._topology.me.name})
 

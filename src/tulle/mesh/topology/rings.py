@@ -1,9 +1,9 @@
 """Arranges hosts on hash rings, from which each host derives its neighbours and its monitors, the hosts that
 probe it every second.
 
-Every ring has all hosts in another pseudo-random order. The links between adjacent hosts form a graph of
-degree six whose diameter grows with the logarithm of its size. A join changes the links of six other hosts,
-whatever the size. The hash is part of the protocol: all hosts must compute the same rings.
+Each of the three rings has all hosts, in a different pseudo-random order. The links between adjacent hosts
+form a graph of degree six whose diameter grows with the logarithm of its size. A join changes the links of
+six other hosts, whatever the size. The hash is part of the protocol: all hosts must compute the same rings.
 """
 
 from collections.abc import Iterable
@@ -21,10 +21,12 @@ _CIRCUMFERENCE = 1 << 64
 
 @lru_cache(maxsize=2 * MAX_PEERS)
 def _positions(host: PeerName) -> tuple[int, ...]:
+    """The position of this host on each ring."""
     return _POSITIONS.unpack(blake2b(name_bytes(host), digest_size=_POSITIONS.size).digest())
 
 
 def ring_neighbours(hosts: Iterable[PeerName]) -> dict[PeerName, set[PeerName]]:
+    """For each host, its predecessors and successors on all rings."""
     neighbours: dict[PeerName, set[PeerName]] = {host: set() for host in hosts}
     for ring in range(RINGS):
         order = [host for _, host in sorted((_positions(host)[ring], host) for host in neighbours)]
@@ -46,7 +48,10 @@ def site_neighbours(host: PeerName, site: Iterable[PeerName]) -> set[PeerName]:
 
 
 def successors(host: PeerName, candidates: Iterable[PeerName]) -> frozenset[PeerName]:
-    """One candidate for each ring: the first after ``host`` that no earlier ring has chosen."""
+    """The candidates that follow ``host`` on the rings, and so are its monitors.
+
+    Each ring contributes the first candidate after ``host`` that no earlier ring has contributed.
+    """
     return _successors(host, frozenset(candidates))
 
 

@@ -1,11 +1,14 @@
 """Computes routes to peers, and the broadcast trees of gossip.
 
-Both come from a breadth-first search in which each level is expanded in ascending order of peer IDs, and the
-parent of a peer is the peer that reaches it first. So all peers with the same topology compute the same
-broadcast trees, and each peer receives exactly one copy.
+Container frames use only links that are established at both ends (``unicast``, ``trees``). Gossip uses all
+open connections (``unicast_all``, ``broadcast_all``).
+
+Routes and trees come from a breadth-first search in which each level is expanded in ascending order of peer
+IDs, and the parent of a peer is the peer that reaches it first. So all peers with the same topology compute
+the same broadcast trees, and each peer receives exactly one copy.
 
 Each peer has a ``bit`` position in the graph, and a set of peers is a bit mask. ``graph.listed[bit]`` has the
-neighbours that a peer reports, and ``graph.mutual[bit]`` those with a link established at both ends.
+neighbours that a peer reports, and ``graph.mutual[bit]`` the neighbours with a link established at both ends.
 """
 
 from collections.abc import Iterator, Mapping
@@ -39,7 +42,8 @@ class Routes:
 
     @property
     def trees(self) -> BroadcastTrees:
-        """The broadcast trees of container frames, over the same connections. Ask again after each change."""
+        """The broadcast trees of container frames, over the same links as ``unicast``. The result is valid
+        only until the graph changes."""
         self._drop_outdated_frame_routes()
         if self._trees is None:
             self._trees = BroadcastTrees(self._graph, self._me)
@@ -62,7 +66,8 @@ class Routes:
         return self._graph.connections(peer).bit_count()
 
     def may_have_failed(self, peer: PeerName) -> bool:
-        """Whether a neighbour has lost its link to this peer, and the peer has not reported the same."""
+        """Whether this peer still reports a link as established, although the link's other end no longer
+        does."""
         return peer != self._me and self._graph.is_contradicted(peer)
 
     def contradicted(self) -> list[PeerName]:
@@ -70,7 +75,7 @@ class Routes:
         return self._graph.contradicted()
 
     def has_lost_half(self, peer: PeerName) -> bool:
-        """Whether at least half of this peer's links are contradicted by their other ends."""
+        """Whether the other ends deny at least half of the links that this peer reports as established."""
         return self._graph.has_lost_half(peer)
 
     def avoiding(self, relay: PeerName) -> Mapping[PeerName, PeerName]:
@@ -81,7 +86,10 @@ class Routes:
         return self._search_hops(edges)
 
     def neighbours_reached_without(self, peer: PeerName) -> set[PeerName]:
-        """Its neighbours to which frames need not pass through this peer, including this host. Not cached."""
+        """The neighbours of ``peer`` that our frames can reach without passing through ``peer``. Not cached.
+
+        The result includes this host if it is such a neighbour.
+        """
         graph = self._graph
         start, avoided = graph.bit(self._me), graph.bit(peer)
         if start is None or avoided is None:
@@ -115,6 +123,7 @@ class Routes:
             self._unicast = self._trees = None
 
     def _search_hops(self, edges: list[int]) -> dict[PeerName, PeerName]:
+        """The next hop to each peer that is reachable over ``edges``."""
         names = self._graph.names
         start = self._graph.bit(self._me)
         if start is None:
@@ -129,6 +138,7 @@ class Routes:
         return hops
 
     def _search_children(self, source: PeerName) -> tuple[PeerName, ...]:
+        """Our children in the tree of this source's gossip broadcasts."""
         graph = self._graph
         me, start = graph.bit(self._me), graph.bit(source)
         if me is None or start is None:
@@ -136,14 +146,18 @@ class Routes:
         for bit, new_peers, reached in _expand(graph, graph.listed, start):
             if bit == me:
                 return tuple(sorted(graph.names[child] for child in bits(new_peers)))
-            # others reached all our neighbours first
+            # Stop early if other peers have already reached all our neighbours, so that we get no children.
             if reached >> me & 1 and not graph.listed[me] & ~reached:
                 return ()
         return ()
 
 
 def _expand(graph: Graph, edges: list[int], start: int) -> Iterator[tuple[int, int, int]]:
-    """Search from ``start``. Yields each peer, the peers that it reaches first, and all reached so far."""
+    """Search breadth-first from ``start``.
+
+    For each peer, this yields its bit position, the set of peers that it reaches first, and the set of all
+    peers that are reached so far.
+    """
     names = graph.names
     reached = 1 << start
     level = [start]

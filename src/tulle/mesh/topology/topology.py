@@ -1,8 +1,8 @@
 """The topology CRDT: the latest description of each peer.
 
-Each peer describes itself and increases the version with each change. The description with the higher
-(version, uid) is kept, so merging is commutative, associative and idempotent, and messages may be repeated,
-reordered or lost.
+Each peer describes itself and its connections (``PeerSummary``), and increases the version with each change.
+The description with the higher (version, uid) is kept, so merging is commutative, associative and idempotent,
+and messages may be repeated, reordered or lost.
 
 A peer that was restarted begins at version 0 with a new uid. When it receives the description from its
 previous run, or another description that it did not send, it continues with a higher version.
@@ -48,8 +48,8 @@ class Merge(msgspec.Struct, frozen=True):
 def supersedes(theirs: PeerSummary, ours: PeerSummary) -> bool:
     """Whether their description of a peer replaces ours.
 
-    Of two with the same version and uid, the description with a short id is newer: it completes what a
-    handshake said.
+    If version and uid are equal, a description with a short id replaces one without: it completes a
+    description that was made from a handshake.
     """
     if (theirs.version, theirs.uid) != (ours.version, ours.uid):
         return (theirs.version, theirs.uid) > (ours.version, ours.uid)
@@ -57,12 +57,12 @@ def supersedes(theirs: PeerSummary, ours: PeerSummary) -> bool:
 
 
 def placeholder(name: PeerName) -> PeerSummary:
-    """The description of a peer that is known only by name."""
+    """The empty description of a peer of which only the ID is known."""
     return PeerSummary(name, "", 0, 0, None, ())
 
 
 def is_placeholder(peer: PeerSummary) -> bool:
-    """Whether this peer is known only by name."""
+    """Whether only the ID of this peer is known."""
     return peer.uid == 0 and peer.version == 0 and peer.short_id is None and not peer.connections
 
 
@@ -71,12 +71,15 @@ def _identity(peer: PeerSummary) -> tuple[int, str, int | None]:
 
 
 class Topology:
+    """Stores the descriptions, and keeps the ``graph`` and the owners of ``short_ids`` consistent with
+    them."""
+
     def __init__(self, me: PeerSummary) -> None:
         self.graph = Graph()
         self.short_ids = ShortIds()
         self._peers: dict[PeerName, PeerSummary] = {}
         self.placeholders: set[PeerName] = set()
-        """The peers that are known only by name."""
+        """The peers of which only the ID is known."""
         self.size = 0
         """The number of connections that all peers list."""
         self.revision = 0
@@ -96,6 +99,7 @@ class Topology:
         return self._peers[self._name]
 
     def merge(self, update: Iterable[PeerSummary]) -> Merge:
+        """Merge the descriptions that a neighbour has sent."""
         fresh: set[PeerName] = set()
         outdated: set[PeerName] = set()
         self_conflict = False
@@ -177,6 +181,7 @@ class Topology:
         self._put(replace(changed, version=next_version(changed.version)))
 
     def _is_within_limits(self, theirs: PeerSummary, ours: PeerSummary | None) -> bool:
+        """Whether ``theirs`` can replace ``ours`` without exceeding ``MAX_CONNECTIONS`` or ``MAX_PEERS``."""
         listed = len(ours.connections) if ours else 0
         if self.size + len(theirs.connections) - listed > MAX_CONNECTIONS:
             return False
