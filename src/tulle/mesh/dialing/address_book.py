@@ -1,10 +1,15 @@
-"""The underlay addresses of all hosts. An entry survives outages and restarts, until its host is removed.
+"""The underlay addresses of all hosts, from which the connector chooses what to dial.
+
+An entry survives outages and restarts, until its host is removed.
 
 An address is only a hint. Two sites may use the same private subnet, and an address may pass to another
 machine, so the handshake decides who is there.
 
-Each entry keeps addresses by source: ``announced`` by the host itself, ``dialled`` successfully by any host,
-or ``guessed`` from where its connections came.
+Each entry keeps its addresses by source:
+
+- ``announced``: the host lists the address as its own.
+- ``dialled``: another host has connected to it there.
+- ``guessed``: its connections came from this IP address. The port is a guess.
 """
 
 import math
@@ -33,22 +38,30 @@ class AddressBook:
         self._me, self._port = config.name, config.port
         self._topology = topology
         self.entries = dict.fromkeys(config.known_peers, _UNKNOWN) | dict(config.address_book)
-        """Includes this host, whose entry determines its site."""
+        """By host. This host has an entry too, which determines its site."""
         self.last_links = dict(config.known_peers)
         """The address of each link that a restarted daemon must restore."""
         self.direct_paths: dict[PeerName, Address] = {}
-        """The local addresses at which container traffic currently reaches hosts. They are not stored."""
+        """The address of each host that a direct path currently reaches at one of the host's own addresses,
+        and not through its NAT router. These are not stored on disk."""
         self._transient: dict[PeerName, int] = {}
-        """The UIDs of removed hosts, and of hosts whose description has not arrived. Their entries are not
-        stored, and end when they leave the topology. A new UID makes the entry permanent."""
+        """The hosts whose entries are not stored on disk, and are deleted when the host leaves the topology:
+        removed hosts, and hosts whose description has not arrived. The value is the host's UID. If the
+        topology shows another UID, the host has restarted or described itself, and its entry becomes
+        permanent."""
         self._saved_links, self._saved_entries = config.known_peers, config.address_book
+        """What was last stored on disk."""
         self._is_unsaved = False
         self._save_at = math.inf
 
     # -- sources -----------------------------------------------------------------------------------------
 
     def note_link(self, peer: PeerName, remote: Address, outbound: bool) -> None:
-        """There is a new link. For an inbound link, the port is the last known port, or our own."""
+        """Record the address of a new link, so that a restarted daemon can restore it.
+
+        An inbound link does not show the peer's mesh port. So its last known port is kept if the IP address
+        is the same, and otherwise our own port is assumed.
+        """
         known = self.last_links.get(peer)
         if outbound:
             self.last_links[peer] = remote
@@ -63,7 +76,10 @@ class AddressBook:
         self._is_unsaved |= self.last_links.pop(peer, None) is not None
 
     def note_reported(self, peer: PeerName, dialled: Sequence[Address], guessed: Sequence[Address]) -> None:
-        """Other hosts have links to this peer. Earlier addresses stay, since links close in an outage."""
+        """Add the addresses of the links that other hosts have to this peer.
+
+        Earlier addresses stay: in an outage all links close, but the host must still be found afterwards.
+        """
         entry = self.entries.get(peer, _UNKNOWN)
         self._put(
             peer,
@@ -82,7 +98,10 @@ class AddressBook:
         return bool(withdrawn)
 
     def remove(self, peer: PeerName) -> None:
-        """Do not search for this peer, and save that immediately."""
+        """Forget this peer, so that it is not searched for, and save that immediately.
+
+        While the topology still lists the peer, its entry stays in memory as a transient one.
+        """
         if peer == self._me or peer not in self.entries:
             return
         self.last_links.pop(peer, None)
@@ -93,8 +112,12 @@ class AddressBook:
         self._save_at = -math.inf
 
     def follow_topology(self, now: float) -> None:
-        """Drop the transient entries of hosts that left the topology, unless the host has restarted.
-        Above ``MAX_PEERS`` entries, drop lost hosts, beginning with those that are not in ``last_links``."""
+        """Clean up after changes of the topology, and schedule the next save.
+
+        A transient entry is dropped if its host has left the topology, and becomes permanent if the host has
+        a new UID. Above ``MAX_PEERS`` entries, hosts outside the topology are dropped, beginning with the
+        hosts that are not in ``last_links``.
+        """
         present = self._topology.peers
         for peer, uid in list(self._transient.items()):
             if peer not in present:
@@ -126,10 +149,14 @@ class AddressBook:
         return {*self.entries, *self.direct_paths} - {self._me}
 
     def searchable_hosts(self) -> set[PeerName]:
+        """The other hosts, except the transient ones, which are not dialled when they are lost."""
         return self.hosts() - self._transient.keys()
 
     def address_of(self, peer: PeerName) -> Address | None:
-        """Where this peer was last seen. An address that it has only announced may be local to its site."""
+        """The address at which this peer was last seen.
+
+        Addresses that it has only announced are ignored, because they may work only inside its site.
+        """
         entry = self.entries.get(peer, _UNKNOWN) if peer != self._me else _UNKNOWN
         return self.last_links.get(peer) or next(chain(entry.dialled, entry.guessed), None)
 
@@ -143,16 +170,18 @@ class AddressBook:
         return frozenset(ip for peer in self.hosts() for ip, _ in self.addresses(peer))
 
     def hosts_at(self, addresses: Collection[Address]) -> list[PeerName]:
-        """The hosts that a user means by these addresses, which other hosts may have or have had, too.
+        """The hosts that a user means by these addresses, for example in ``host forget``.
 
-        Hosts that were last seen there take precedence, and among them lost hosts over their replacements.
+        Several hosts may have or have had the same address. Hosts that were last seen there take precedence.
+        Among these, a host that is gone from the topology takes precedence over a host that has replaced it.
         """
         hosts = [peer for peer in self.hosts() if any(at in addresses for at in self.addresses(peer))]
         hosts = [peer for peer in hosts if self.address_of(peer) in addresses] or hosts
         return [peer for peer in hosts if peer not in self._topology.peers] or hosts
 
     def owners(self, peers: Iterable[PeerName]) -> dict[Address, PeerName]:
-        """The peer at each address of these peers. If several have an address, the best source decides."""
+        """Map each address of these peers to its peer. If several have an address, the best source
+        decides."""
         ranked = sorted(
             (rank, peer, address)
             for peer in peers
@@ -165,7 +194,10 @@ class AddressBook:
         return owners
 
     def _by_source(self, peer: PeerName) -> tuple[tuple[Address, ...], ...]:
-        """The best source first. The last two may be a NAT router's address, which several hosts share."""
+        """A peer's addresses, grouped by source, the most reliable source first.
+
+        The last two sources may give the address of a NAT router, which several hosts share.
+        """
         entry = self.entries.get(peer, _UNKNOWN)
         return (
             _if_known(self.direct_paths.get(peer)),
@@ -181,6 +213,7 @@ class AddressBook:
         return self._save_at
 
     def collect(self, now: float) -> list[KnownPeersChanged | AddressBookChanged]:
+        """The events that store the changes on disk, if the save is due."""
         if now < self._save_at:
             return []
         self._save_at, self._is_unsaved = math.inf, False
@@ -202,7 +235,10 @@ def _if_known(address: Address | None) -> tuple[Address, ...]:
 
 
 def _merged(current: Sequence[Address], earlier: tuple[Address, ...]) -> tuple[Address, ...]:
-    """The current addresses first. A mere change of their order is not worth a write."""
+    """The current addresses, then the earlier ones, up to the limit.
+
+    If only their order would change, the result is ``earlier``, which saves a write to disk.
+    """
     if set(current) == set(earlier[: len(current)]):
         return earlier
     return tuple(islice(dict.fromkeys((*current, *earlier)), MAX_PER_SOURCE))

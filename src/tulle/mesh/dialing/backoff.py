@@ -5,7 +5,8 @@ from random import Random
 FIRST_SECONDS = 2.0
 FACTOR = 1.5
 MAX_SECONDS = 30.0
-"""The maximum time that two hosts take to reconnect after the underlay between them has recovered."""
+"""The longest interval. It bounds the time that two hosts take to reconnect after the underlay between them
+has recovered."""
 FAST_SECONDS = 0.25
 
 

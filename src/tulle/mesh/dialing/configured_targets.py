@@ -1,8 +1,12 @@
 """The targets that an operator has configured: their IP addresses, and which of these are preferred.
 
-The preferences are 0 for a public address, 1 for a private address, and from 2 on for configured targets. A
-new target ranks above the earlier targets, and above ``seen``, the highest preference that any link of this
-host has had. For example, after a link with preference 4, ``host add a b`` gives ``a`` 6 and ``b`` 5.
+Each address has a *preference*. Of two connections to one peer, both ends keep the connection whose address
+has the higher preference. It is 0 for a discovered public address, 1 for a discovered private address, and 2
+or more for a configured target.
+
+The latest configuration must win, even if the current link was configured on the other host. So a new target
+ranks above the earlier targets, and above ``seen``, the highest preference that any link of this host has
+had. For example, after a link with preference 4, ``host connect a b`` gives ``a`` 6 and ``b`` 5.
 """
 
 import math
@@ -13,7 +17,7 @@ from tulle.mesh.dialing.sites import is_private
 from tulle.mesh.mesh_events import Address
 from tulle.mesh.peer_addresses import Target, is_ipv6, parse_target, without_zone
 
-BOTH_FAMILIES = frozenset((False, True))
+BOTH_FAMILIES = frozenset((False, True))  # IP versions are written as the result of ``is_ipv6``
 
 _PUBLIC, _PRIVATE = 0, 1
 """The preference of addresses that no operator has configured."""
@@ -27,19 +31,21 @@ class ConfiguredTarget:
         self.target = target
         self.preference = preference
         self.ips: tuple[str, ...] = (target.host,) if target.is_literal else ()
+        """For a DNS name, its last successful lookup."""
         self.error: str | None = None
         self.resolve_at = math.inf if target.is_literal else due
         self.is_seed = False
         """Whether it only served to find the cluster. ``host add`` and ``host invite`` pick such targets."""
         self.may_outrank_link = False
-        """The preference has risen, and the connector has not yet looked for a link with the old value."""
+        """Whether the preference has risen, and the connector has not yet checked for a link with the old
+        value."""
         self.preference_if_moved: int | None = None
-        """The preference that a DNS name gets if it was specified again, and its next lookup finds a new
-        address. None after that lookup."""
+        """Set if the operator has specified this DNS name again. If the next lookup finds a new address, the
+        target gets this preference. None after that lookup."""
 
     @property
     def hosts(self) -> int:
-        """How many hosts are behind this DNS name. A dual-stack host has an address of each IP version."""
+        """How many hosts are behind this target. An IPv4 and an IPv6 address count as one dual-stack host."""
         if len(self.ips) < 2:
             return len(self.ips)
         over_ipv6 = sum(map(is_ipv6, self.ips))
@@ -48,8 +54,7 @@ class ConfiguredTarget:
 
 class ConfiguredTargets:
     """The list of configured targets, the most preferred first, with the results of resolving their names.
-    ``port`` is for targets that have none.
-    """
+    ``port`` is the default for targets without a port."""
 
     def __init__(self, port: int) -> None:
         self._port = port
@@ -66,7 +71,7 @@ class ConfiguredTargets:
         If a target is invalid, raises UserError and changes nothing.
         """
         targets = [parse_target(text) for text in texts]
-        former = self._by_text
+        previous = self._by_text
         if replace:
             self._by_text = {}
         best = max([_PRIVATE, *(configured.preference for configured in self), seen])
@@ -75,8 +80,8 @@ class ConfiguredTargets:
             for number, target in enumerate(targets)
         }
         for text, configured in added.items():
-            if text in former and not configured.target.is_literal:
-                configured.ips, configured.preference_if_moved = former[text].ips, configured.preference
+            if text in previous and not configured.target.is_literal:  # a DNS name that is specified again
+                configured.ips, configured.preference_if_moved = previous[text].ips, configured.preference
         self._by_text = added | {text: kept for text, kept in self._by_text.items() if text not in added}
         return list(added.values())
 
@@ -92,7 +97,10 @@ class ConfiguredTargets:
             configured.preference = saved.get(text) or configured.preference + best - _PRIVATE
 
     def remove(self, text: str) -> list[Address]:
-        """Remove all spellings of a target. Returns its address, even if it was not configured."""
+        """Remove all spellings of a target, such as ``10.0.0.7`` and ``10.0.0.7:6783``.
+
+        Returns the target's address if it is an IP address, even if it was not configured.
+        """
         try:
             target = parse_target(text)
         except UserError:
@@ -118,7 +126,8 @@ class ConfiguredTargets:
         return [address for configured in self for address in self.addresses_of(configured)]
 
     def addresses_of(self, configured: ConfiguredTarget) -> list[Address]:
-        """A target's addresses in this host's IP versions, or all of them if it has none in these."""
+        """A target's addresses in the IP versions that this host has. If none has such a version, all of
+        them."""
         usable = [ip for ip in configured.ips if is_ipv6(ip) in self.own_families] or configured.ips
         return [(ip, configured.target.port or self._port) for ip in usable]
 

@@ -11,10 +11,10 @@ from tulle.mesh.topology.topology import Topology
 
 
 class Discovery:
-    """Reads the connections that peers report, and afterwards only those that change.
+    """Reads the addresses from the connections that peers report. Each ``update`` reads only new connections.
 
-    The address of an outbound connection can be dialled as it is. Of an inbound connection only the IP
-    address is useful; we combine it with our own ``port``.
+    The address of an outbound connection can be dialled as it is. An inbound connection comes from a random
+    port, so we combine its IP address with our own mesh ``port``.
     """
 
     def __init__(self, topology: Topology, book: AddressBook, port: int) -> None:

@@ -1,17 +1,23 @@
 """Decides which hosts this host needs links to, so that their number does not grow with the cluster.
 
-A small cluster is a full mesh. In a partial mesh, all hosts are arranged on three hash rings, each in another
-order, and the hosts of a site also on a ring of their own. A host needs links to its neighbours on these
-rings, and to the hosts with which it exchanges container traffic. A link works if container frames pass
-between its ends.
+A small cluster is a full mesh. In a partial mesh, all hosts are arranged on three hash rings, each in a
+different order. The hosts of a site also form a ring of their own. A host needs links to its neighbours on
+these rings, and to the hosts with which it exchanges container traffic. A link *works* if container frames
+pass between its ends.
 
-The rings may not fit the underlay: hosts fail, and NAT or firewalls block links. So a host also dials the
-hosts that frames do not reach, and any host while it has too few links (``search``). And a link is closed
-only if working ring links connect its ends, so closing many concurrently cannot split the mesh.
+The links of the rings may not all work: hosts fail, and NAT or firewalls block connections. Two rules keep
+the mesh connected anyway:
+
+- A host also dials the hosts that frames do not reach, and dials any host while it has too few links
+  (``search``).
+- An unneeded link is closed only if a chain of working ring links connects its ends. So the mesh cannot
+  split, even if many hosts close links concurrently.
 
 A host that leaves the topology keeps its place on the rings for a while. So a restart or an outage causes no
-new links among the others. During its *startup*, the first minute, a daemon also keeps the places of the
-hosts in its address book, which may be booting too, and restores the links of its last run.
+new links among the others. A daemon's *startup* is its first minute. During that time, it also keeps places
+for the hosts in its address book, which may be booting too, and restores the links of its last run.
+
+These terms describe another host:
 
     absent      has left the topology, and keeps its place on the rings for ``SEARCH`` (an hour)
     awaited     is in the address book, and was not seen yet during the startup; it keeps its place too
@@ -45,20 +51,18 @@ KEEP_UNNEEDED = 20.0
 """Minimum seconds for which a link stays although it is not needed: the rings may still be changing."""
 MAX_LEARNING = 10.0
 """Seconds for which a host that has just found the cluster waits for the rest of the topology."""
-MIN_WORKING_LINKS = 3
+MIN_WORKING_LINKS = 3  # with fewer working links, a host dials hosts outside its plan
 MAX_FALLBACK_LINKS = 12
 """A host with this many links that carry no frames gets no more: its UDP is blocked."""
 
 
 class Need(Enum):
-    """Why a host is dialled. ``LINK``: the plan has a link to it. ``SEARCH``: it is lost, as frames do not
-    reach it. ``FALLBACK``: this host has too few working links, or no route to it.
-    """
+    """Why a host is dialled."""
 
-    LINK = auto()
-    SEARCH = auto()
-    FALLBACK = auto()
-    NONE = auto()
+    LINK = auto()  # the plan has a link to the host
+    SEARCH = auto()  # the host is lost: frames do not reach it
+    FALLBACK = auto()  # this host has too few working links, or no route to that host
+    NONE = auto()  # the host is not dialled
 
 
 class LinkPlan:
@@ -102,7 +106,10 @@ class LinkPlan:
 
     @property
     def is_fulfilled(self) -> bool:
-        """Whether all desired links exist, so that changes of distant links can wait for the ``review``."""
+        """Whether all planned links exist, and the same hosts are reached as at the last ``update``.
+
+        If so, changes of other hosts' links can wait for the ``review``. Always False in a full mesh.
+        """
         planned = self.planned()
         if planned is None or self._hosts_revision_at_update != self._topology.hosts_revision:
             return False
@@ -110,12 +117,15 @@ class LinkPlan:
         return not (missing or self._lacks_links) and self.reached == self._routes.unicast.keys()
 
     def is_learning(self, now: float) -> bool:
-        """Whether much of the topology is still in flight. Links chosen from a part would soon be closed."""
-        # ``placeholders`` are the hosts that are known only by name so far.
+        """Whether much of the topology is still in flight.
+
+        Links that were chosen from the part that has arrived would soon be closed again.
+        """
+        # ``placeholders`` are the hosts whose descriptions have not arrived yet.
         return now < self._learning_until and len(self._topology.placeholders) > MIN_WORKING_LINKS
 
     def update(self, now: float) -> None:
-        """Follow the topology and the address book."""
+        """Recompute the rings and the lost hosts from the topology and the address book."""
         self._revision_at_update = self._topology.revision
         self._hosts_revision_at_update = self._topology.hosts_revision
         present = self._topology.peers.keys()
@@ -136,6 +146,7 @@ class LinkPlan:
         return self._startup_end if self.restoring or self._awaited else math.inf
 
     def _update_rings(self, present: KeysView[PeerName], now: float) -> None:
+        """Decide which hosts have a place on the rings, and recompute the rings if that has changed."""
         absent = sorted(self._hosts - present - self._awaited)
         since = {host: self._absent_since.get(host, now) for host in absent[:MAX_PEERS]}
         self._absent_since = {host: at for host, at in since.items() if now < at + SEARCH}
@@ -155,6 +166,7 @@ class LinkPlan:
         self._site_neighbours = {host for ring in rings for host in site_neighbours(me, ring)}
 
     def _update_restoring(self, now: float) -> None:
+        """Stop restoring the previous run's links when the startup ends."""
         self._startup_end = min(self._startup_end, now + SILENCE)  # the first call starts the minute
         self.restoring &= self._book.last_links.keys()
         if now >= self._startup_end:
@@ -164,8 +176,11 @@ class LinkPlan:
             self.restoring.clear()
 
     def _is_worth_searching(self, host: PeerName) -> bool:
-        """Whether a link could help frames to reach this host. It cannot while the host's description is in
-        flight, or if either end already has many links without frames."""
+        """Whether a new link could help frames to reach this host.
+
+        It cannot while the host's description is in flight, or if either end already has many links that
+        carry no frames.
+        """
         description = self._topology.peers.get(host)
         if description is None:
             return True
@@ -181,7 +196,8 @@ class LinkPlan:
         return needs_more
 
     def review(self, now: float) -> bool:
-        """Follow slow changes. Returns whether to call ``update``."""
+        """Recompute ``off_rings``, and expire old traffic and absences. Returns whether to call
+        ``update``."""
         before = self.off_rings
         if self._revision_at_review != self._topology.revision:
             self._revision_at_review = self._topology.revision
@@ -190,6 +206,8 @@ class LinkPlan:
         return self._expire(now) or has_changed
 
     def _expire(self, now: float) -> bool:
+        """Forget old traffic. Returns whether there was any, or an absent host's time on the rings is
+        over."""
         keep = min(KEEP_AFTER_TRAFFIC, self._config.max_link_timer)
         idle = [host for host, at in self._traffic_at.items() if now >= at + keep]
         for host in idle:
@@ -197,10 +215,11 @@ class LinkPlan:
         return bool(idle) or now >= min(self._absent_since.values(), default=math.inf) + SEARCH
 
     def forget(self, host: PeerName) -> None:
+        """Take a removed host off the rings at the next ``update``, instead of keeping its place."""
         self._hosts.discard(host)
 
     def planned(self) -> frozenset[PeerName] | None:
-        """The hosts that need a link; None: all."""
+        """The hosts that need a link; None in a full mesh, where all do."""
         if not self._rings:
             return None
         return frozenset({*self._rings[self._config.name], *self._site_neighbours, *self._traffic_at})
@@ -223,17 +242,19 @@ class LinkPlan:
         return Need.FALLBACK if self._lacks_links or not is_reachable else Need.NONE
 
     def near(self) -> Set[PeerName]:
-        """The hosts that are searched first."""
+        """The hosts that the search dials first: the hosts of our site, and the hosts with recent traffic."""
         return self._site | self._traffic_at.keys()
 
     def was_recently_lost(self, host: PeerName) -> bool:
+        """Whether this host is absent. In a full mesh, it must also have been our neighbour."""
         return host in self._absent_since and (self.is_partial or host in self._book.last_links)
 
     def surplus_links(self, in_use: Set[PeerName], now: float) -> list[Link]:
-        """The links to close after a ``review``. The links ``in_use`` carry frames, perhaps as a relay.
+        """The unneeded links to close after a ``review``. The links to the peers ``in_use`` stay.
 
-        Only the end that dialled closes a link. If the other end needs it, that end dials the next link.
-        None is closed while hosts are awaited, because the other hosts' rings may lack them.
+        Only the end that dialled closes a link. If the other end still needs the link, it dials a new one,
+        and then decides itself when to close it. No link is closed while hosts are awaited: our rings include
+        them, but the other hosts' rings may not.
         """
         self._unneeded_since = {
             host: self._unneeded_since.get(host, now)
@@ -252,6 +273,7 @@ class LinkPlan:
         return len(working) >= MIN_WORKING_LINKS
 
     def _reached_over_rings(self) -> set[PeerName]:
+        """The hosts that a chain of working ring links connects to this host."""
         reached, frontier = {self._config.name}, [self._config.name]
         for host in frontier:
             for other in self._rings.get(host, ()):

@@ -1,15 +1,19 @@
-"""Decides when to dial hosts that this host has lost, so that a partition heals quickly, but a failed host is
-not flooded with connection attempts.
+"""Decides when to dial *lost* hosts, which frames do not reach. A partition must heal quickly, but a failed
+host must not be flooded with connection attempts.
 
-The links that ``link_plan`` asks for are dialled without this module. A *fallback* dial goes to another host
-that is not lost, if this host has too few working links, or no route to it.
+A lost host may have failed. But it may also be alive, and only the links to it passed through the other side
+of a partition. So the search has two phases:
 
-A lost host may have failed, or only the links to it may have passed through the other side of a partition. So
-a *sweep* dials each lost host once within seconds, nearest first. After that, all lost hosts take turns at a
-small bounded rate, for ever.
+1. A *sweep* dials each lost host once within seconds, nearest first.
+2. After that, all lost hosts take turns at a small bounded rate, for ever.
 
-The smaller side of a partition sweeps first. Otherwise the whole cluster would dial each daemon that
-restarts. A host behind NAT hardly waits for that, because the other side cannot dial it.
+The sweep starts after a delay, which is shorter on the smaller side of a partition. Otherwise the whole
+cluster would dial each daemon that restarts. A host behind NAT hardly waits, because the other side cannot
+dial it.
+
+*Fallback* dials take turns in phase 2 as well. They go to hosts that are not lost, if this host has too few
+working links, or has no route to such a host. The links that ``link_plan`` asks for are dialled without this
+module.
 """
 
 import math
@@ -31,28 +35,28 @@ SWEEP_BURST, SWEEP_PER_SECOND = 10, 80
 MIN_RETRY_INTERVAL, RETRY_INTERVAL = 0.4, 2.0
 """The range of seconds between two dials outside of a sweep, to all hosts together."""
 RETRY_ROUND = 40.0
-"""Seconds in which each lost host gets its turn, if that range allows it."""
+"""Seconds in which each lost host gets one turn, as far as the range of intervals above allows."""
 FALLBACK_DELAY = 10.0
 """Minimum seconds before the first fallback dial: the planned links go first, and usually suffice."""
 MAX_NEW_LINKS, NEW_LINK_SECONDS = 3, 1.0
-"""The sweep pauses while so many links are so new. One link usually brings the routes to all lost hosts."""
+"""The sweep pauses while ``MAX_NEW_LINKS`` links are younger than ``NEW_LINK_SECONDS``. One link usually
+brings the routes to all lost hosts."""
 
 _START_DELAY = 1.0
-"""Seconds for the planned links to reach a host that this daemon has never reached."""
+"""Seconds until a host that was not reached before counts as lost. The planned links may still reach it."""
 _DELAY_PER_RATIO, _MAX_DELAY, _MAX_JITTER = 0.25, 2.0, 18.0
 """A sweep waits 0.25 s times the ratio of reached to lost hosts, and a random jitter of up to the same time:
 with 39 other hosts reached and 10 lost, 1 to 2 s. Higher values spare a restarting daemon more dials, but
 heal a partition later if only the larger side can dial."""
-_MAX_JITTER_BEHIND_NAT = 0.5
+_MAX_JITTER_BEHIND_NAT = 0.5  # replaces ``_MAX_JITTER`` if NAT keeps a lost host from dialling us
 _HEAD_START = 240.0
 """Seconds by which a promising address, or a recently lost host, overtakes the others when they take turns. A
 longer head start finds those hosts sooner, and all others later."""
 
 
 class Search:
-    """The connector passes it the candidate addresses, and dials those that ``choose`` returns. Times are
-    monotonic seconds.
-    """
+    """Paces the sweep and the turns. The connector passes the candidate targets to ``choose``, and dials the
+    targets that it returns. Times are monotonic seconds."""
 
     def __init__(self, links: LinkTable, load: Load, rng: Random) -> None:
         self._links = links
@@ -61,8 +65,8 @@ class Search:
         self.own_ips: Set[str] = frozenset()
         self.is_behind_nat = False
         """Whether NAT keeps a lost host from dialling this host."""
-        self._lost_at: dict[PeerName | None, float] = {}
-        self._last_loss = -math.inf
+        self._lost_at: dict[PeerName | None, float] = {}  # since when each host is lost
+        self._last_loss = -math.inf  # the latest of these times
         self._reached: Set[PeerName] = frozenset()
         self._jitter = self._sweep_delay = 0.0
         self._sweep_limit = TokenBucket(SWEEP_BURST, SWEEP_PER_SECOND)
@@ -90,9 +94,10 @@ class Search:
             self._fallback_at = now + FALLBACK_DELAY * (1 + self._rng.random())
 
     def restart_delay(self, returned: Set[PeerName]) -> None:
-        """These hosts are in the topology again, and frames usually follow. ``update`` must be called next.
+        """Start the sweep's delay again for hosts that are back in the topology. Call ``update`` next.
 
-        Without a new delay, every host that hears of them before that would dial them.
+        These hosts are still lost until frames pass, which usually follows soon. Without a new delay, every
+        host that hears of their return would dial them meanwhile.
         """
         for host in returned:
             self._lost_at.pop(host, None)
@@ -135,8 +140,10 @@ class Search:
         return opened[-MAX_NEW_LINKS] + NEW_LINK_SECONDS + self._load.extra_timeout
 
     def _turn(self, target: DialTarget, is_promising: bool) -> float:
-        """The order of retries: the lowest value goes first. Hosts that are gone for good must not delay the
-        end of a later partition.
+        """The sort key for retries outside of a sweep: the lowest value goes first.
+
+        A host that was lost long before the others is probably gone for good. It is moved back, so that it
+        does not delay the healing of a later partition.
         """
         head_start = _HEAD_START if is_promising else 0.0
         was_lost_long_before_others = self._lost_at.get(target.peer, math.inf) < self._last_loss - ABSENCE
@@ -149,13 +156,15 @@ class Search:
         return target.last_attempt < self._lost_at.get(target.peer, -math.inf)
 
     def _due(self, target: DialTarget, sweep_at: float) -> float:
+        """When this target may be dialled. ``sweep_at``: the earliest time for the sweep's next dial."""
         if self._is_unswept(target):
             return max(sweep_at, self._lost_at[target.peer] + self._sweep_delay + self._load.extra_timeout)
         turn = self._retry_at if target.peer in self._lost_at else max(self._retry_at, self._fallback_at)
         return max(target.due, turn + self._load.extra_timeout)
 
     def _distance(self, target: DialTarget) -> int:
-        """The host bits of the smallest subnet that has both the target and an address of this host."""
+        """How far the target is from our addresses: the host bits of the smallest subnet that contains
+        both."""
         theirs = _number(target.address[0])
         return min(((theirs ^ _number(own)).bit_length() for own in self.own_ips), default=0)
 

@@ -1,6 +1,8 @@
 """Remembers the highest address preference that any of this host's connections has had.
 
-Preferences are a logical clock: a newly configured address must outrank them, even while the links are down.
+Of two connections to one peer, the one whose address has the higher *preference* is kept. A newly configured
+address must win, so it gets a number above all earlier ones, like a logical clock. The highest number is
+stored on disk, because it is also needed after a restart, while the links are down.
 """
 
 from collections.abc import Callable
@@ -23,6 +25,7 @@ class SeenPreferences:
         self.highest = max(self.highest, highest)
 
     def note(self, peer: PeerName, preference: int) -> None:
+        """A link to this peer has come up with this preference."""
         self.by_peer[peer] = max(preference, self.by_peer.get(peer, 0))
         if preference > self.highest:
             self.highest = preference

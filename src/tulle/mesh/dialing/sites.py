@@ -1,10 +1,12 @@
-"""Infers which hosts are in this host's site, so that they keep links that need no uplink.
+"""Infers which hosts are in this host's site, so that these hosts keep links among themselves, which survive
+a failure of the site's uplink.
 
 Hosts are in one site if they announce the same subnet, or if other hosts see them at the same NAT router.
-Usually both give the same hosts. They differ if a site has several subnets, or two sites use the same one.
+Usually both rules give the same hosts. They differ if a site has several subnets, or if two sites use the
+same subnet.
 
-A host's address book entry has the addresses that it has ``announced`` as its own, those at which others have
-``dialled`` it, and those ``guessed`` from the source of its connections.
+A host's address book entry has three kinds of addresses: ``announced`` are its own, ``dialled`` are where
+others have connected to it, and ``guessed`` are the sources of its connections.
 """
 
 from collections.abc import Iterable, Mapping
@@ -17,11 +19,15 @@ from tulle.mesh.peername import PeerName
 from tulle.mesh.topology.topology import MAX_PEERS
 
 _PRIVATE = "10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16", "100.64.0.0/10", "fc00::/7"
-"""``ipaddress`` would include loopback and link-local addresses, and lacks carrier-grade NAT."""
+"""``ipaddress``'s own ``is_private`` would include loopback and link-local addresses, and lacks carrier-grade
+NAT."""
 
 
 def sites_of(host: PeerName, entries: Mapping[PeerName, HostAddresses]) -> list[set[PeerName]]:
-    """The hosts with the subnet of ``host``, and the hosts with its outside address. Both include it."""
+    """Up to two sets: the hosts in the subnet of ``host``, and the hosts behind its NAT router.
+
+    Both sets include ``host``.
+    """
     own, sites = entries.get(host, HostAddresses()), []
     if own.subnet:
         sites.append({other for other, entry in entries.items() if entry.subnet == own.subnet})
@@ -31,8 +37,10 @@ def sites_of(host: PeerName, entries: Mapping[PeerName, HostAddresses]) -> list[
 
 
 def nat_blocks_any(own: HostAddresses, diallers: Iterable[HostAddresses]) -> bool:
-    """Whether one of the ``diallers`` cannot connect to this host: it is outside this host's NAT router, and
-    no host has dialled us at the router's address, which would show a forwarded port.
+    """Whether our NAT router keeps at least one of the ``diallers`` from connecting to us.
+
+    It blocks every host outside, unless it forwards our port. A forwarded port shows in that some host has
+    dialled us at the router's address.
     """
     router = outside_ip(own)
     if not router or any(ip == router for ip, _ in own.dialled):
@@ -41,7 +49,10 @@ def nat_blocks_any(own: HostAddresses, diallers: Iterable[HostAddresses]) -> boo
 
 
 def outside_ip(entry: HostAddresses) -> str:
-    """The host's NAT router: the latest source of its connections that is not its own; "" without NAT."""
+    """The address of the host's NAT router; "" without NAT.
+
+    That is the latest source address of its connections that the host has not announced as its own.
+    """
     own = {ip for ip, _ in entry.announced}
     return next((ip for ip, _ in entry.guessed if ip not in own), "")
 
@@ -49,11 +60,13 @@ def outside_ip(entry: HostAddresses) -> str:
 def private_ips_elsewhere(
     host: PeerName, entries: Mapping[PeerName, HostAddresses], reached: Mapping[PeerName, Address]
 ) -> set[str]:
-    """The private addresses of the hosts behind another NAT router than ``host``.
+    """The private addresses that ``host`` should not dial, because their hosts are behind another NAT router.
 
-    Packets to them would leave through the uplink, which some providers treat as a scan. But in a cloud's
-    private network, each host has its own outside address. So a subnet is near if ``host`` is in it, or has
-    ``reached`` another host there without NAT.
+    Packets to them would leave through the uplink, which some providers treat as a scan.
+
+    In a cloud's private network, each host has its own outside address, but the private addresses still work.
+    So two kinds of subnets are *near*, and left out: the subnet of ``host``, and each subnet in which it has
+    reached another host at a private address. ``reached`` has the address of each link and direct path.
     """
     own = entries.get(host, HostAddresses())
     behind_nat = {
@@ -82,6 +95,7 @@ def private_range(ip: str) -> str | None:
 
 
 def _has_private(entry: HostAddresses, address: Address) -> bool:
+    """Whether this address is private, and one that the host has announced as its own."""
     return any(ip == address[0] and is_private(ip) for ip, _ in entry.announced)
 
 

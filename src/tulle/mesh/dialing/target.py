@@ -20,7 +20,11 @@ STABLE_SECONDS = 60.0
 
 
 class DialTarget:
-    """A target is waiting for the next attempt, connecting, connected, or given up."""
+    """One address that the mesh dials, with its retry time and its last error.
+
+    It waits until ``due``, is connecting after ``dial``, and is connected after ``opened``. When the attempt
+    or the connection ends, it waits again, unless it ``gave_up``.
+    """
 
     def __init__(self, address: Address, due: float, expected_peer: PeerName | None) -> None:
         self.address = address
@@ -38,14 +42,16 @@ class DialTarget:
         self.gave_up = False
         self.has_accepted = False
         """Whether a TCP connection to this address has ever opened."""
-        self.link: Link | None = None
+        self.link: Link | None = None  # the open connection that this target's dial has made
         self.last_attempt = -math.inf
         self.eager_until = -math.inf
-        """Until then, attempts that reach no daemon have no backoff. A router or the peer may be
-        restarting, and only the host behind the router can reconnect."""
+        """Until this time, attempts that reach no daemon are retried without backoff. It is set when a link
+        through NAT ends: the router or the peer may be restarting, and only the host behind the router can
+        reconnect."""
         self.yielded_at: float | None = None
-        """When a connection to this IPv6 address was closed to let IPv4 go first. The next connection
-        is kept, because IPv4 may not work. None again once a link to the host ends, or no daemon is found."""
+        """When a connection to this IPv6 address was closed to let IPv4 go first. While it is set, the next
+        connection is kept, because IPv4 may not work. It is cleared when a link to the host ends, or when an
+        attempt finds no daemon."""
         self._dialled_at: float | None = None
         self._backoff = Backoff()
 
@@ -61,7 +67,7 @@ class DialTarget:
 
     @property
     def is_yielding(self) -> bool:
-        """Whether it only waits for the end of IPv4's head start."""
+        """Whether this IPv6 target only waits for the end of IPv4's head start."""
         return self.yielded_at is not None and self.last_attempt <= self.yielded_at
 
     def dial(self, mono: float) -> None:

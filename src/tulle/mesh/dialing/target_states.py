@@ -17,9 +17,9 @@ from tulle.mesh.peername import PeerName
 from tulle.mesh.views import DialFailure
 
 IPV4_HEAD_START_SECONDS = 0.05
-"""If a host has addresses of both families, IPv6 is used only if it is faster by this time: its packets have
-larger headers, for which the default MTU leaves no room, and fewer networks let them through.
-"""
+"""If a host has addresses of both IP versions, IPv6 is used only if it connects this much faster. IPv4 is
+preferred because the default MTU leaves no room for IPv6's larger header, and fewer networks let IPv6
+through."""
 
 _DIRECT_PATH_DELAY_SECONDS = 240.0
 """Additional retry interval for peers that container frames already reach directly."""
@@ -40,7 +40,11 @@ class TargetStates:
     # -- which targets exist, and who is there
 
     def remove_unwanted(self, wanted: Mapping[Address, PeerName | None]) -> None:
-        """Remove the idle targets that ``wanted_targets`` lacks, or has for another host."""
+        """Remove the targets whose address is not ``wanted`` any more, or is wanted for another host.
+
+        ``wanted`` has the peer to look for at each address, or None for a configured address. A target with a
+        dial or a connection stays.
+        """
         for address, target in list(self._targets.items()):
             if target.busy:
                 continue
@@ -64,7 +68,7 @@ class TargetStates:
             target.peer = owners.get(target.address, target.peer)
 
     def peers_moved(self, moved: Set[PeerName]) -> None:
-        """These peers have withdrawn an address, so forget that they responded at discovered addresses."""
+        """These peers have withdrawn an address. Forget at which discovered addresses they have responded."""
         for target in self._targets.values():
             if target.peer in moved and target.expected_peer is not None and not target.busy:
                 target.peer = target.expected_peer
@@ -97,7 +101,11 @@ class TargetStates:
                 target.failed("no answer", self._rng, now.mono)
 
     def decline(self, target: DialTarget, now: Instant, keeps_turn: bool = False) -> None:
-        """A dial has connected, but is not needed. ``keeps_turn``: the search may dial it after its pause."""
+        """A dial has connected, but the connection is not needed.
+
+        ``keeps_turn``: it was declined only because the search pauses. The attempt is then forgotten, so that
+        the search dials the target again after its pause.
+        """
         if keeps_turn:
             target.last_attempt, target.yielded_at = -math.inf, None
         target.superseded(self._rng, now.mono)
@@ -134,7 +142,10 @@ class TargetStates:
             target.failed(reason, self._rng, now.mono, failure)
 
     def _restore_ipv4_head_start(self, peer: PeerName | None) -> None:
-        """The link to this peer has ended. A target whose host is unknown may be that peer too."""
+        """The link to this peer has ended, so IPv4 goes first again for the next link.
+
+        This includes the targets whose host is unknown, because they may be that peer too.
+        """
         for target in self._targets.values():
             if target.peer in (peer, None):
                 target.yielded_at = None
@@ -151,7 +162,8 @@ class TargetStates:
     # -- reasons to retry early
 
     def retry_now(self, address: Address, now: Instant) -> None:
-        """Forget earlier failures at this address."""
+        """Forget earlier failures at this address, and make it due at ``now``. A busy target is left
+        alone."""
         target = self._targets.get(address)
         if target is not None and not target.busy:
             fresh = self._targets[address] = DialTarget(address, now.mono, target.expected_peer)
@@ -177,7 +189,7 @@ class TargetStates:
     def peers_returned(
         self, returned: Set[PeerName], dial_delay: Callable[[PeerName | None], float], now: Instant
     ) -> None:
-        """These peers are in the topology again: ignore earlier failures."""
+        """These peers are in the topology again: forget earlier failures, and dial each after its delay."""
         for target in [target for target in self._targets.values() if target.peer in returned]:
             if target.busy:
                 target.reset_backoff()
@@ -185,7 +197,7 @@ class TargetStates:
                 self.retry_now(target.address, now.later(dial_delay(target.expected_peer)))
 
     def set_directly_reachable(self, peers: Set[PeerName], now: Instant) -> bool:
-        """Container frames reach these peers without a link. Returns whether any peer has lost that path."""
+        """Set the peers that frames reach over a direct path. Returns whether any peer has lost its path."""
         no_longer_direct = self._reachable_directly - peers
         self._reachable_directly = frozenset(peers)
         for target in list(self._targets.values()):

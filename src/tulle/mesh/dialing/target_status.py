@@ -18,6 +18,8 @@ from tulle.mesh.views import DialFailure, TargetState, TargetView
 
 
 class TargetStatus:
+    """Builds a ``TargetView`` of each target that is worth showing, and marks the harmless failures."""
+
     def __init__(
         self,
         table: TargetTable,
@@ -37,10 +39,11 @@ class TargetStatus:
         """Former neighbours that have left the cluster, while a target or the topology refers to them."""
 
     def views(self) -> list[TargetView]:
-        """All configured targets, then the discovered addresses without a link."""
+        """All configured targets, then the discovered addresses at which a daemon is expected, but has no
+        link."""
         shown: set[Address] = set()
         views: list[TargetView] = []
-        spare = self._table.spare_addresses()
+        spare = self._table.spare_addresses()  # unused further addresses of connected peers
         for configured in self._configured:
             addresses = self._configured.addresses_of(configured)
             shown.update(addresses)
@@ -82,8 +85,10 @@ class TargetStatus:
         )
 
     def _is_unneeded(self, target: DialTarget, configured: ConfiguredTarget | None) -> bool:
-        """Whether this is a failed seed that is no problem: the cluster was found, and the seed is not the
-        last known address of a host that is still unreached.
+        """Whether this is a seed whose failure is not a problem.
+
+        For that, the cluster must have been found, and the seed must not be the last known address of a host
+        that is still unreached.
         """
         if configured is None or not configured.is_seed or target.error is None:
             return False
@@ -98,6 +103,7 @@ class TargetStatus:
         return target.address not in map(self._book.address_of, unreached)
 
     def _unresolved(self, configured: ConfiguredTarget) -> TargetView:
+        """The view of a DNS name that has no addresses yet."""
         state = TargetState.FAILED if configured.error else TargetState.CONNECTING
         retry_at = configured.resolve_at if configured.error else None
         return TargetView(

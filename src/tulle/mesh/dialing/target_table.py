@@ -3,11 +3,14 @@
 A target is skipped if its host already has a working link, unless the operator prefers this address to the
 link's address. It is also skipped if it is out of reach, or if ``link_plan`` needs no link to its host.
 
-A host may be reached at several addresses (``configured_targets``). While the preferred address is
-unreachable, another address is used. A higher *preference* wins: 0 is a public address, 1 a private one, and
-configured addresses begin at ``MIN_CONFIGURED_PREFERENCE``.
+A host may have several addresses, each with a *preference* (``configured_targets``): 0 for a public address,
+1 for a private one, and ``MIN_CONFIGURED_PREFERENCE`` or more for a configured one. The link should use the
+address with the highest preference, but uses another address while that one is unreachable.
 
-- A ``ConfiguredTarget`` is an address or DNS name from the operator, with ``hosts`` hosts behind its ``ips``.
+The code uses these types and terms:
+
+- A ``ConfiguredTarget`` is an address or DNS name from the operator. It resolves to ``ips``, and ``hosts`` is
+  the number of hosts behind them.
 - A ``DialTarget`` is one IP address and port. It is ``busy`` while it has a dial or a connection. Its
   ``expected_peer`` is the host that is looked for there, and its ``peer`` the host believed to be there.
 - ``links.up`` has all links, and ``links.not_stale`` the peers whose link works.
@@ -87,7 +90,7 @@ class TargetTable:
         return inbound if inbound is not None and inbound.is_up else None
 
     def other_family_addresses(self, address: Address) -> list[Address]:
-        """The addresses of the other family at which the same host is dialled."""
+        """The same host's targets in the other IP version: IPv6 for an IPv4 address, and the reverse."""
         peer = self.expected_peer(address)
         known = [at for at, target in self.by_address.items() if peer is not None and target.peer == peer]
         for configured in self._configured:
@@ -103,7 +106,11 @@ class TargetTable:
         )
 
     def ipv4_targets_to_try_first(self, target: DialTarget) -> list[DialTarget]:
-        """The IPv4 targets that go first, now that a dial has connected to this target."""
+        """A dial to this target has connected. If it is IPv6, return the host's IPv4 targets to try instead.
+
+        The result is empty if the connection should be kept, for example because IPv4 has already had its
+        chance.
+        """
         if not is_ipv6(target.address[0]) or target.yielded_at is not None:
             return []
         if target.peer in self._links.not_stale:  # the operator prefers this address to the link's
@@ -113,12 +120,15 @@ class TargetTable:
         return [other for other in usable if other.link is None and other.failure is not DialFailure.HUNG]
 
     def is_out_of_reach(self, target: DialTarget) -> bool:
+        """Whether dialling is pointless: we lack the IP version, or the address is private to another
+        site."""
         ip = target.address[0]
         if is_ipv6(ip) not in self._configured.own_families and self._links.not_stale:
             return True  # this host lacks the IP version, and other peers can relay
-        if ip not in self.private_elsewhere or target.has_accepted:  # or a connection there has opened before
+        if ip not in self.private_elsewhere or target.has_accepted:  # accepted: it is reachable after all
             return False
-        # An operator may know a route to another site's private address, so a configured one gets an attempt.
+        # An operator may know a route to another site's private address. So a configured address is dialled
+        # until an attempt gets no response.
         return target.failure is DialFailure.SILENT or not self.is_configured(target.address)
 
     def host_responds(self, peer: PeerName) -> bool:
@@ -130,11 +140,13 @@ class TargetTable:
         )
 
     def hung_daemons(self) -> set[PeerName]:
+        """The peers whose kernel accepted our last connection, but whose daemon sent nothing."""
         hung = (target for target in self.by_address.values() if target.failure is DialFailure.HUNG)
         return {target.peer for target in hung if target.peer is not None and self.is_expected(target)}
 
     def is_expected(self, target: DialTarget) -> bool:
-        """Whether a daemon should be at this target, so that its failures are evidence, and are reported.
+        """Whether a daemon should be at this target. Only then does a failure say something about the host,
+        and appear in ``status``.
 
         All known addresses of a lost host are dialled for ever, but most of them are only guesses.
         """
@@ -151,7 +163,7 @@ class TargetTable:
         return self._plan.was_recently_lost(peer) and target.failure is not DialFailure.CLOSED
 
     def spare_addresses(self) -> set[Address]:
-        """Unused addresses of connected peers."""
+        """The addresses that need no dial, because their hosts are connected at another address."""
         return self._spare_announced() | self._spare_resolved()
 
     def _spare_announced(self) -> set[Address]:
@@ -186,7 +198,7 @@ class TargetTable:
         if target.peer is None:
             return Need.LINK
         need = self.need_of_host(target.peer)
-        if target.is_yielding and need is not Need.NONE:  # it has had its turn in the search
+        if target.is_yielding and need is not Need.NONE:  # it only waits for IPv4, not for another turn
             return Need.LINK
         is_planned = need in (Need.SEARCH, Need.FALLBACK) and self._plan.wants_link(target.peer)
         return Need.LINK if is_planned and self.is_configured(target.address) else need
@@ -198,13 +210,18 @@ class TargetTable:
         if peer in self._links.up or peer in self._plan.restoring:  # a neighbour now, or before our restart
             return Need.LINK
         need = self._plan.need(peer)
-        # If the planned links do not reach a configured host, this link may be the backup between two sites.
+        # ``off_rings``: the planned links do not reach the host. If the operator has configured its address,
+        # a link to it may be the backup between two sites.
         is_backup = need is Need.NONE and peer in self._configured_peers and peer in self._plan.off_rings
         return Need.FALLBACK if is_backup else need
 
     def identify_configured_targets(self, present: Set[PeerName], absent: Set[PeerName]) -> None:
-        """Look up who is at each configured address, so that only planned links are dialled. If the address
-        book has both a ``present`` and an ``absent`` host there, the present host wins."""
+        """Look up in the address book which host is at each configured address.
+
+        A partial mesh can then skip the configured addresses whose hosts need no link. ``present`` are the
+        hosts in the topology, and ``absent`` the other known hosts. If both kinds have an address, the
+        present host takes precedence.
+        """
         targets = [self.by_address[address] for address in self._configured.addresses()]
         if unidentified := [target for target in targets if target.peer not in present]:
             owners = self._book.owners(absent) | self._book.owners(present - {self._config.name})
@@ -212,7 +229,7 @@ class TargetTable:
         self._configured_peers = {target.peer for target in targets}
 
     def waiting_targets(self) -> tuple[list[DialTarget], list[DialTarget]]:
-        """The targets to dial when they are due: for planned links, and for the search."""
+        """The targets to dial when they are due, as two lists: for planned links, and for the search."""
         if len(self._links.up) >= self._config.conn_limit:
             return [], []
         reached = self._reached_by_inbound().keys() | self.spare_addresses()
@@ -226,17 +243,22 @@ class TargetTable:
         return by_need[Need.LINK], by_need[Need.SEARCH] + by_need[Need.FALLBACK]
 
     def free_slots(self) -> int:
-        """How many more planned dials the connection limit allows. Other dials mostly fail, and take none."""
+        """How many more dials for planned links the connection limit allows.
+
+        The search's dials are not counted, because most of them fail.
+        """
         dialling = [target for target in self.by_address.values() if target.busy and target.link is None]
         in_progress = sum(self.need(target) is Need.LINK for target in dialling)
         return max(0, self._config.conn_limit - len(self._links.up) - in_progress)
 
     def keep_link_preference(self, address: Address, seen: Mapping[PeerName, int]) -> None:
-        """Give a configured address the preference of the link that uses it, so that repeating a command does
-        not replace the link.
+        """Undo the new preference of an address that was just configured, if a link already uses it.
 
-        If the link only stands in for a more preferred address of the same peer, the address keeps its new,
-        higher preference. ``seen``: the highest preference that each peer's links have had.
+        The address gets the link's preference, so that repeating a command does not replace the link. But the
+        link may only stand in for a more preferred address of the same peer. The command then changes the
+        order of the addresses, so the address keeps its new, higher preference.
+
+        ``seen``: the highest preference that each peer's links have had.
         """
         link = self.link_at(address)
         if link is None or link.peer is None or link.remote[0] != address[0]:
@@ -264,14 +286,15 @@ class TargetTable:
         return self.preference(address) > MIN_CONFIGURED_PREFERENCE and self._outranks(address, link)
 
     def _may_reach(self, configured: ConfiguredTarget, peer: PeerName) -> bool:
-        """Whether a configured target may be this peer: it is known to be, or its host is unknown."""
+        """Whether a configured target may reach this peer: it is known to, or it is unknown who is there."""
         hosts = [self._hosts_at(address) for address in self._configured.addresses_of(configured)]
         return not hosts or any(not known or peer in known for known in hosts)
 
     def _hosts_at(self, address: Address) -> list[PeerName]:
         """The hosts that are known to be at an address.
 
-        An address is never dialled while its host connects to us, so only the address book knows it.
+        A host that has always connected to us was never dialled, so its target has no ``peer``. Only the
+        address book knows it then.
         """
         target = self.by_address.get(address)
         if target is not None and target.peer is not None:
@@ -284,9 +307,10 @@ class TargetTable:
         return link is not None and link.remote[0] != address[0] and self._outranks(address, link)
 
     def _outranks(self, address: Address, link: Link) -> bool:
-        """Whether a link should be replaced by a connection to this configured address, which is preferred.
+        """Whether this is a configured address whose preference is higher than the link's.
 
-        A link that only the peer needs is kept: after dialling, this host would close it as idle.
+        The result is False if our own plan does not need the link, but only the peer does. If we dialled the
+        replacement, we would close it as idle soon afterwards.
         """
         if link.hello is None or link.hello.preference is None:  # the peer's handshake has no preference
             return False
@@ -295,7 +319,10 @@ class TargetTable:
         return self.is_configured(address) and self.preference(address) > link.preference
 
     def _reached_by_inbound(self) -> dict[Address, Link]:
-        """Targets without a configured port whose host has connected to us."""
+        """The configured addresses that need no dial, because a connection has come from their IP address.
+
+        This applies only to targets that were configured without a port.
+        """
         inbound = {ip: link for ip, link in self._links.inbound().items() if not link.stale}
         return {
             (ip, self._config.port): inbound[ip]

@@ -23,8 +23,12 @@ def wanted_targets(
 def discovered_targets(
     book: AddressBook, hosts: Set[PeerName], absent: Set[PeerName], me: PeerName, own_families: Set[bool]
 ) -> dict[Address, PeerName]:
-    """The usable addresses of the ``hosts`` to dial. ``own_families``: ``is_ipv6`` of our own addresses."""
-    # A present host takes precedence, because it may have replaced a lost host and have its address.
+    """The usable addresses of the ``hosts`` to dial, each with the host to look for there.
+
+    ``absent``: the hosts that are not in the topology. ``own_families``: the IP versions that this host has,
+    with False for IPv4 and True for IPv6.
+    """
+    # A host in the topology takes precedence: it may have replaced an absent host, and taken its address.
     owners = book.owners(hosts & absent) | book.owners(hosts - absent)
     own = book.announced(me)
     usable = ((at, host) for at, host in owners.items() if is_ipv6(at[0]) in own_families and at not in own)
