@@ -1,11 +1,12 @@
 """The interface of gossip channels.
 
-A channel replicates one kind of state, such as DNS records, to all peers. The mesh asks it for its state,
-gives it what other peers sent, and sends what it puts into ``outbox``.
+A channel replicates one kind of state, such as DNS records, to all peers. The mesh asks the channel for its
+state (``encode_all``, ``encode_some``), passes on what other peers have sent (``merge``, ``receive``), and
+sends whatever the channel puts into its ``outbox``.
 
-A *key* identifies one record of that state. Messages wait as sets of keys, not as bytes: keys on a slow
-connection merge, and are encoded from the current state when they are sent. So a queue is never larger than
-the state.
+A *key* identifies one record of that state. A connection's queue holds sets of keys, not bytes, and the
+records are encoded from the current state only when they are sent. A record that changes ten times while a
+slow connection is busy is sent once. So a queue is never larger than the state.
 """
 
 from collections.abc import Hashable
@@ -20,10 +21,13 @@ NO_KEYS: Keys = frozenset()
 
 
 class Merged(NamedTuple):
-    """A merge's result: the keys ``received`` in a payload, and the ``fresh`` ones that changed our state.
+    """The result of ``Channel.merge``.
 
-    ``outdated``: the keys whose local state is newer; that state is sent back to the neighbour. Channels need
-    this for what the complete state and digests leave out, such as old removals.
+    - ``received``: the keys that the payload contained.
+    - ``fresh``: the received keys that have changed our state.
+    - ``outdated``: the keys for which our state is newer than the sender's. The mesh sends our records back
+      to the neighbour. A channel needs this for records that its complete state and its digests leave out,
+      such as old tombstones.
     """
 
     received: Keys
@@ -57,7 +61,10 @@ Outgoing = Broadcast | Gossip | Unicast
 
 
 class Channel(Protocol):
-    """State that all peers share. ``dialect`` is the name of the encoding (``"weave"``)."""
+    """State that all peers share.
+
+    ``dialect`` is the name of the encoding that the connection uses (``"weave"``).
+    """
 
     name: str
     outbox: list[Outgoing]
@@ -66,15 +73,14 @@ class Channel(Protocol):
         """The complete state as zero or more payloads."""
 
     def encode_some(self, dialect: str, keys: Keys, now: Instant) -> list[bytes]:
-        """The state of these keys. Keys that no longer exist are ignored. If a payload is too long for a
-        message, the mesh asks again for fewer keys.
-        """
+        """Encode the records with these keys. Keys that no longer exist are ignored. If a payload is too long
+        for a message, the mesh asks again for fewer keys."""
 
     def merge(self, dialect: str, payload: bytes, sender: PeerName, broadcast: bool, now: Instant) -> Merged:
         """Merge a payload. ``sender`` is the neighbour for gossip, and the source for a broadcast.
 
-        Raises BadMessage if it cannot be read; it is dropped then. ``Incompatible`` closes the connection
-        with this reason.
+        Raises BadMessage if the payload cannot be read, and the mesh then drops the payload. If the error is
+        ``Incompatible``, the mesh closes its connection to the sender, with the error as the reason.
         """
 
     def receive(self, dialect: str, payload: bytes, src: PeerName, now: Instant) -> None:
@@ -88,20 +94,23 @@ class OnlyUnicasts:
         self.outbox: list[Outgoing] = []
 
     def encode_all(self, dialect: str, now: Instant) -> list[bytes]:
-        """Nothing."""
+        """There is no state to send."""
         return []
 
     def encode_some(self, dialect: str, keys: Keys, now: Instant) -> list[bytes]:
-        """Nothing."""
+        """There is no state to send."""
         return []
 
     def merge(self, dialect: str, payload: bytes, sender: PeerName, broadcast: bool, now: Instant) -> Merged:
-        """Ignored."""
+        """Ignore the payload."""
         return Merged(NO_KEYS, NO_KEYS)
 
 
 class NeighbourUnicasts(OnlyUnicasts):
-    """A channel between neighbours. The mesh drops its relayed messages, so no third host can repeat one."""
+    """A base class for channels whose unicasts pass only between neighbours.
+
+    The mesh drops such a message if it was relayed, so a third host cannot replay one.
+    """
 
 
 @runtime_checkable
@@ -112,12 +121,13 @@ class Comparable(Protocol):
     """
 
     def digest(self, fine: bool, now: Instant) -> bytes:
-        """A digest of our state, more detailed if ``fine``. Empty if there is nothing to compare; then all
-        state is sent.
+        """A digest of our state, more detailed if ``fine``.
+
+        An empty result means that there is nothing to compare, and the mesh sends the complete state instead.
         """
 
     def compare(self, theirs: bytes, fine: bool, sender: PeerName, now: Instant) -> Keys | None:
-        """The keys that the sender of this digest may be missing; None if only its ``fine`` digest can tell.
+        """Compare a neighbour's digest with our state, and return the keys that the neighbour may be missing.
 
-        Raises BadMessage.
+        Returns None if that takes the neighbour's ``fine`` digest. Raises BadMessage.
         """

@@ -18,18 +18,22 @@ FULL_MESH_LIMIT = 16
 class MeshConfig:
     """Identity and settings of one peer.
 
+    - ``name``, ``nickname``: the peer ID and the host name.
     - ``uid``: random, not zero, new for each process.
     - ``transports``: in order of preference.
     - ``short_id``: None to choose one at random.
     - ``conn_limit``: the maximum number of links.
     - ``discovery``: also connect to peers that are known only from gossip.
-    - ``full_mesh_limit``: the number of hosts up to which discovery connects to all (``dialing.link_plan``).
+    - ``full_mesh_limit``: up to this many hosts, discovery connects to every host. A larger cluster is a
+      partial mesh (``dialing.link_plan``).
     - ``max_link_timer``: for tests, a cap in seconds on the timers that close unused links.
-    - ``trusted_subnets``: where frames are not encrypted if the other end agrees.
-    - ``known_peers``: the addresses of the previous run's links, which are restored.
+    - ``trusted_subnets``: frames to peers in these subnets are not encrypted, if the peer trusts this host
+      too.
+    - ``known_peers``: the addresses of the previous run's links, which this run dials again.
     - ``address_book``: the addresses of all hosts from the previous run.
     - ``host_key``: the public key of this host, empty if it has none.
-    - ``moves``: how often this host's state was started on another machine, as stored at the start.
+    - ``moves``: how often this host's state directory was started on another machine, which tells a host from
+      its clone (``mesh.moves``). This is the value at the daemon's start.
     - ``cluster_options``: the options that a joining host needs too, as JSON for the handshake; may be empty.
     - ``version``: the version of tulle, for the handshake.
     """

@@ -1,8 +1,8 @@
 """Chooses which neighbour is disconnected for a new host at the connection limit.
 
 Usually all hosts are configured to connect to the same few seed hosts. If these refused all connections at
-their limit, later hosts could never join. So a host that has no other path to us replaces a neighbour that
-has one and stays reachable through other peers.
+their limit, later hosts could never join. So if a new host has no other path to us, we make room for it: we
+disconnect a neighbour that stays reachable through other peers.
 """
 
 from tulle.mesh.links.connection import Link
@@ -12,9 +12,10 @@ from tulle.mesh.topology.topology import Topology
 
 
 def dispensable(topology: Topology, links: LinkTable, newcomer: PeerName) -> Link | None:
-    """The link to close for ``newcomer``; None if it has another path to us, or if no neighbour has one.
+    """The link to close so that ``newcomer`` can connect.
 
-    Chooses the neighbour with the most connections; the highest peer ID breaks ties.
+    Of the neighbours that stay reachable, this chooses the one with the most connections; the highest peer ID
+    breaks ties. Returns None if ``newcomer`` is already reachable, or if no neighbour would stay reachable.
     """
     me, graph = topology.me.name, topology.graph
     if newcomer in graph.reach(me):

@@ -1,8 +1,15 @@
-"""Runs the handshake of each new connection, and passes it to ``link_lifecycle`` or refuses it.
+"""Runs the handshake of each new mesh connection, and decides whether the peer is acceptable.
 
-Each end sends a *hello* with its features. ``links.handshake`` has the format, and the checks that need no
-state. A hello has a random ``conn_id``; the XOR of the two, ``conn_uid``, identifies the connection at both
-ends.
+1. ``open`` queues our *hello*: a map of *features*, such as the peer ID and the transports.
+2. ``receive`` checks the other end's hello. ``links.handshake`` has the format, and the checks that need no
+   state.
+3. An accepted connection goes to ``link_lifecycle``. After an error, ``Inbound`` calls ``unreadable`` or
+   ``refuse``.
+
+Each hello has a random ``conn_id``. The XOR of both, ``conn_uid``, identifies the connection at both ends.
+
+The handshake also reveals two machines with one peer ID, usually because a disk was cloned. The machine with
+the lower *rank* (``moves``) is the clone, and must stop.
 """
 
 from collections.abc import Callable, Mapping, Sequence
@@ -42,22 +49,28 @@ SessionFactory = Callable[[bool, Mapping[str, str], bytes | None, bytes], Sessio
 """Creates a session from (outbound, our features, password, private key of 32 bytes)."""
 
 IN_SERVICE_AFTER = 60.0
-"""Seconds for which a link must be up until the host is in service. A machine that was replaced learns that
-sooner, and a compromised host must not be able to stop the running hosts."""
+"""A host is *in service* while one of its links has been up for this many seconds.
+
+Such a host ignores the claim that it is a clone, unless its own move is pending: a compromised host must not
+be able to stop the running hosts. A machine that was really replaced hears the claim sooner.
+"""
 
 
 class Handshakes:
+    """Sends our hello on each new connection, and checks the hello of the other end."""
+
     def __init__(self, parts: LinkParts, lifecycle: LinkLifecycle, session_factory: SessionFactory) -> None:
         self._config, self._rng, self._topology = parts.config, parts.rng, parts.topology
         self._links, self._connector, self._problems = parts.links, parts.connector, parts.problems
         self._emit, self._wake = parts.emit, parts.wake
         self._lifecycle, self._session_factory = lifecycle, session_factory
-        # What the handshake announces, set later: settings that both ends must share, and gossip channels.
+        # ``Mesh`` sets these two for the hello: the settings that both ends must share, and our channels.
         self.required_settings: Callable[[], Sequence[RequiredSetting]] = tuple
         self.channel_names: list[str] = []
         self._moves = parts.config.moves
 
     def open(self, link_id: LinkId, remote: Address, local: Address, outbound: bool, now: Instant) -> Link:
+        """Register a TCP connection that has just opened, and queue our hello on it."""
         conn_id = self._rng.getrandbits(64)
         preference = self._connector.table.preference(remote) if outbound else 0
         ours = features(self._config, self._topology.me.short_id, conn_id, remote[0])
@@ -97,7 +110,8 @@ class Handshakes:
         self._abort(link, reason, now, DialFailure.REJECTED)
 
     def refuse(self, link: Link, refusal: Unacceptable, now: Instant) -> None:
-        """Close a connection that cannot become a link. A permanent refusal also ends the retries."""
+        """Close a connection that cannot become a link. A permanent refusal also stops its address's
+        retries."""
         for end in (link, *self._other_end_if_to_self(link)):
             dial_target = self._connector.target_of(end)
             self._lifecycle.close(end, str(refusal), now, DialFailure.REJECTED)
@@ -105,10 +119,15 @@ class Handshakes:
                 dial_target.give_up(str(refusal), refusal.failure)
 
     def refuse_same_name(self, old: Link, duplicate: Link, now: Instant) -> None:
-        """Both processes are alive, so two hosts have the same peer ID.
+        """Two running machines have the same peer ID: report that, and disconnect one of them.
 
-        The machine with the lower rank is the copy. In a tie, the first machine keeps its link. So does a
-        machine that has served for long, because a clone can complete its move in a test network.
+        ``old`` is our link to the first machine, and ``duplicate`` the new connection to the second. The
+        machine with the lower rank is refused as a clone. The first machine keeps its link in two further
+        cases:
+
+        - The ranks are equal.
+        - Its link has lasted for ``PROBATION``, and it has no pending move. The second machine may be a clone
+          that has raised its rank by completing its move in a test network.
         """
         assert duplicate.peer is not None
         assert old.hello is not None
@@ -119,17 +138,22 @@ class Handshakes:
         ):
             self._emit(Log("warning", text))
         # The move that the old link has announced may have been completed since.
-        served = now.mono - old.up_since
-        moves, new_rank = old.hello.moves.after(served, self._moves), duplicate.hello.moves.rank
-        is_evicted = moves.rank < new_rank and (moves.pending or served < PROBATION)
-        loser = old if is_evicted else duplicate
+        link_age = now.mono - old.up_since
+        old_moves, new_rank = old.hello.moves.after(link_age, self._moves), duplicate.hello.moves.rank
+        old_loses = old_moves.rank < new_rank and (old_moves.pending or link_age < PROBATION)
+        loser = old if old_loses else duplicate
         dial_target = self._connector.target_of(loser)
-        self.refuse(loser, Unacceptable(CLONE if is_evicted or new_rank < moves.rank else text), now)
+        self.refuse(loser, Unacceptable(CLONE if old_loses or new_rank < old_moves.rank else text), now)
         if dial_target is not None:
             dial_target.peer = None
 
     def found_clone(self, witness: str, now: Instant) -> None:
-        """The host at this address has this host's peer ID and a higher rank, or has seen such a host."""
+        """Handle the claim that this machine is a clone: emit ``IsClone``, unless this host is in service and
+        has no pending move.
+
+        ``witness`` is the IP address of the host that makes the claim. It either has our peer ID with a
+        higher rank, or has seen such a host.
+        """
         is_in_service = any(now.mono - link.up_since >= IN_SERVICE_AFTER for link in self._links.up.values())
         if self.update_moves(now).pending or not is_in_service:
             self._emit(IsClone(witness))
@@ -142,14 +166,17 @@ class Handshakes:
         return self._moves
 
     def _other_end_if_to_self(self, link: Link) -> list[Link]:
-        """The other end of a connection to ourselves, found by the connection id that we gave it."""
+        """The other end of this connection if this host has dialled itself; otherwise an empty list."""
         hello = link.hello
         if hello is None or (hello.name, hello.uid) != (self._config.name, self._config.uid):
             return []
         return [end for end in self._links.all.values() if end.conn_id == hello.conn_id and end is not link]
 
     def _abort(self, link: Link, reason: str, now: Instant, failure: DialFailure) -> None:
-        """Close after sending our hello. The other end could read nothing else, and finds out by itself."""
+        """Close a connection without a ``CloseReason``, which the other end could not read.
+
+        Our queued handshake bytes are still sent, so that the other end can find the cause itself.
+        """
         self._emit(CloseLink(link.id, reason, link.queue.take_raw()))
         self._lifecycle.remove(link, reason, now, failure)
 
@@ -221,5 +248,6 @@ def _same_name_text(first: str, second: str, name: PeerName) -> str:
 
 
 def _host_of(link: Link) -> str:
-    """``host-a (192.0.2.7)``: the same for each connection of a host."""
+    """The other end for messages, such as ``host-a (192.0.2.7)``. It has no port, so it is the same for each
+    connection of a host."""
     return f"{link.hello.nickname} ({link.remote[0]})" if link.hello else link.remote[0]

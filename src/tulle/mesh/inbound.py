@@ -1,8 +1,10 @@
 """Dispatches the messages that arrive on the mesh's TCP connections to the handshake, the topology, the
 gossip channels and the transports.
 
-A second connection from another process with the same peer ID, such as a restarted daemon, has a name
-conflict. Its messages are deferred until it replaces the link.
+A peer that has a link may open a second connection, which waits as a *duplicate* (``link_lifecycle``). If the
+duplicate comes from another process with the same peer ID, it has a *name conflict*: either the daemon has
+restarted, or two machines share the ID. Its messages are then deferred until it replaces the link. If data
+arrives on the old link first, both processes are alive, and one of them is refused.
 """
 
 from collections.abc import Iterable
@@ -40,11 +42,11 @@ MAX_REASON = 500
 
 
 class Content(Enum):
-    """What received bytes contained: only descriptions of peers, only gossip, or something more urgent."""
+    """What a chunk of received bytes contained. The node can postpone its reaction to the first two kinds."""
 
-    TOPOLOGY = auto()
-    GOSSIP = auto()
-    OTHER = auto()
+    TOPOLOGY = auto()  # only descriptions of peers, in tulle's format
+    GOSSIP = auto()  # only gossip and broadcasts
+    OTHER = auto()  # anything else, such as a handshake, a unicast or an error
 
 
 class Inbound:
@@ -65,6 +67,7 @@ class Inbound:
         self._budget = InboundBudget()
 
     def received(self, link: Link, data: bytes, now: Instant) -> Content:
+        """Parse and dispatch the bytes that have arrived on a connection."""
         try:
             arrived = link.receive(data, now)
         except BadMessage as error:
@@ -76,9 +79,9 @@ class Inbound:
         if link.peer is not None and link.is_up:
             self._liveness.heard(link, now)
             for duplicate in self._links.duplicates(link.peer):
-                if duplicate.name_conflict:
+                if duplicate.name_conflict:  # the data shows that the old process is still alive
                     self._handshakes.refuse_same_name(link, duplicate, now)
-                if link.id not in self._links.all:  # it was a clone's
+                if link.id not in self._links.all:  # the link has just been closed, as its peer is the clone
                     return Content.OTHER
         self._topology_updates.link_heard(link)
         self._process(link, arrived, now)
@@ -95,7 +98,7 @@ class Inbound:
     def _process(self, link: Link, items: Iterable[Features | Message], now: Instant) -> None:
         try:
             for item in items:
-                if link.id not in self._links.all:
+                if link.id not in self._links.all:  # an earlier item has closed the connection
                     return
                 if link.name_conflict and not isinstance(item, Heartbeat | HeartbeatRequest | CloseReason):
                     link.defer(item)
@@ -145,6 +148,7 @@ class Inbound:
                 self._handle_close(link, shown(reason, MAX_REASON), now)
 
     def _handle_close(self, link: Link, reason: str, now: Instant) -> None:
+        """The other end has sent its reason for closing the connection."""
         self._emit(CloseLink(link.id, reason))
         if reason == Planned.IDLE:
             self._lifecycle.remove(link, Planned.IDLE, now, DialFailure.SILENT)

@@ -1,6 +1,16 @@
-"""Probes links, sends heartbeats, and closes connections that time out.
+"""Detects dead mesh connections: sends heartbeats, probes suspect links, and closes connections that time
+out.
 
-A link is *silent* while the reply to a probe is overdue; ``links.connection`` lists what follows from that.
+A *probe* asks the other daemon for a heartbeat. While the reply is overdue, the link is *silent*, and its
+peer is dialled at its other addresses. A probe can have one of two further purposes, each with a flag on the
+link:
+
+- ``may_hang``: the peer's kernel carries frames, but its daemon may hang. Routes avoid the link while it is
+  silent.
+- ``may_be_dropped``: a router may have forgotten the TCP connection. If the link becomes silent, its own
+  address is dialled again too.
+
+Any data that arrives on the link ends the silence, and clears both flags.
 """
 
 import math
@@ -14,11 +24,14 @@ _LATE_SECONDS = 1.0
 """If ``tick`` is this late, the host is overloaded, and data from peers may be waiting unread."""
 
 _CUT_OFF_SECONDS = 20.0
-"""Additional time if all neighbours in a partial mesh are silent. Closing links would open no other route,
-and would make this host forget the state of the whole cluster, and fetch it again."""
+"""Extra seconds before a link times out if all neighbours in a partial mesh are silent. Closing the links
+would open no other route. It would only make this host forget the state of the whole cluster, and fetch it
+again."""
 
 
 class Liveness:
+    """Runs the timers of all connections, and reacts when a link becomes silent or times out."""
+
     def __init__(self, parts: LinkParts, lifecycle: LinkLifecycle) -> None:
         self._links, self._load, self._connector = parts.links, parts.load, parts.connector
         self._wake, self._topology_updates, self._lifecycle = parts.wake, parts.topology_updates, lifecycle
@@ -32,11 +45,12 @@ class Liveness:
             self._topology_updates.link_changed(link, now)
 
     def probe(self, link: Link, now: Instant) -> None:
-        """Ask whether the peer is still there. Only tulle peers reply."""
+        """Request a heartbeat, and shorten the link's timeout. Does nothing for Weave Net, which would not
+        reply."""
         if link.is_native:
             assert link.peer is not None
             extra = self._load.extra_exchange_timeout
-            # If the daemon ``may_hang``, silence makes routes avoid the link, so allow for this host's load.
+            # With ``may_hang``, silence changes the routes. So it must not result from our own overload.
             extra_silence = extra if link.may_hang else 0.0
             link.probe(now, self._lifecycle.peer_timeouts.seconds(link.peer) + extra, extra_silence)
             self._links.schedule(link)
@@ -45,9 +59,8 @@ class Liveness:
     def check_dropped(self, link: Link, now: Instant) -> bool:
         """Probe a link whose TCP connection a router may have forgotten silently, although frames pass.
 
-        Unless the peer replies, it is dialled again. The link stays meanwhile, as its tunnels carry traffic.
-
-        Returns whether this starts a check.
+        If the peer does not reply, it is dialled again. The link stays meanwhile, because its tunnels carry
+        traffic. Returns whether this call has started a check.
         """
         if link.may_be_dropped or link.state is not LinkState.ESTABLISHED or not link.is_native:
             return False
@@ -77,6 +90,7 @@ class Liveness:
         self._links.reschedule()
 
     def _tick_link(self, link: Link, now: Instant) -> None:
+        """Send a heartbeat if one is due, and react if the link has just become silent."""
         was_silent = link.silent
         link.tick(now)
         self._wake(link)
@@ -93,6 +107,7 @@ class Liveness:
         return (is_late or self._load.is_overloaded) and link.extend(now)
 
     def _expire(self, link: Link, now: Instant) -> None:
+        """Handle a connection that has timed out, according to its state."""
         if link.state is LinkState.HANDSHAKE:
             failure = DialFailure.HUNG if link.last_heard == link.opened else DialFailure.SILENT
             self._lifecycle.close(link, "the handshake took too long", now, failure)

@@ -1,10 +1,14 @@
-"""Estimates how overloaded this daemon is, from how long its ticks wait for a CPU. All parts of a node use
-this one estimate to batch their work and to extend their timeouts.
+"""Estimates how overloaded this daemon is, from how long its ticks wait for a CPU.
 
-Overload must reduce work. Forwarding gossip and computing routes cost about the same for one change as for
-twenty, so a late daemon handles changes in batches. A timeout causes a handshake and a transfer of the whole
-state, so it also waits longer for other daemons. Both grow in proportion to the delay, and with the cluster,
-in which each change costs more. Probes that kernels answer are not affected.
+All parts of a node use this one estimate, so that an overloaded daemon does less work instead of more:
+
+- It handles changes in batches. Forwarding gossip and computing routes cost about the same for one change as
+  for twenty.
+- It waits longer for other daemons. A timeout would cause a new handshake and a transfer of the whole state.
+
+The batching interval and the extra waiting time grow in proportion to the delay. They also grow with the
+number of hosts, because each change costs more in a larger cluster. Probes that kernels answer get no extra
+time.
 """
 
 import math
@@ -22,18 +26,22 @@ _AVERAGE_SECONDS, _MAX_WEIGHT = 5.0, 0.25
 """The time constant of the average delay, and the largest weight of one sample in it. A longer time or a
 smaller weight ignores more short bursts, but follows the start and the end of an overload later."""
 _GAIN, _GAIN_PER_HOST = 5.0, 0.5
-"""Seconds of ``extra_timeout`` for each second of delay above the harmless one: 0.1 s gives 1 s with 10
-hosts, and 3 s with 50. Higher gains shed more work, and spread changes more slowly."""
+"""Seconds of ``extra_timeout`` for each second of average delay above ``_HARMLESS_DELAY``: a base, and a
+further amount for each host. An excess of 0.1 s gives 1 s with 10 hosts, and 3 s with 50. Higher gains shed
+more work, and spread changes more slowly."""
 _MAX_PEAK, _PEAK_HALF_LIFE = 0.5, 3.0
-"""The longest single delay that counts for probes, and the seconds in which its effect halves. Higher values
-avoid more false failures after a stall, but detect real ones later: a stall adds at most 1.7 s to a probe."""
+"""The cap on ``_peak_delay``, and the seconds in which that peak halves. Higher values avoid more false
+failures after a stall, but detect real ones later: a stall adds at most 1.7 s to a probe."""
 _HARMLESS_PEAK = 0.075
-"""Seconds of a single delay that do not extend probes: their shortest timeout has room for four of these."""
+"""A single delay of up to this many seconds does not extend the timeout of probes: their shortest timeout
+already has room for four such delays."""
 _MESSAGES_IN_A_ROW = 5
-"""About as many as a handshake has, or as gossip needs to cross a partial mesh."""
+"""The consecutive messages of an exchange: about as many as a handshake has, or as gossip needs to cross a
+partial mesh."""
 _FAILOVER_SECONDS, _FAILOVER_INTERVAL = 4.0, 15.0
 """Seconds for which a link failure suspends the batching, so that failover stays fast, and the minimum
-seconds between two such suspensions. More of them would feed the overload, which itself causes failures."""
+seconds between two such suspensions. More frequent suspensions would feed the overload, which itself causes
+failures."""
 
 
 class Load:
@@ -44,13 +52,14 @@ class Load:
     def __init__(self) -> None:
         self.average_delay = 0.0
         self.extra_timeout = 0.0
-        """Further seconds for each message of another daemon."""
-        self._peak_delay = 0.0
+        """Seconds to add to a timeout for each message that another daemon must send."""
+        self._peak_delay = 0.0  # the longest recent single delay, which decays over time
         self._sampled_at = self._suspended_at = -math.inf
-        self._failures = 0
+        """The times of the last ``sample``, and of the last suspension of batching."""
+        self._failures = 0  # the last total that ``note_failures`` got
 
     def sample(self, delay: float, hosts: int, now: float) -> None:
-        """A tick runs ``delay`` seconds later than planned, in a cluster of so many ``hosts``."""
+        """Record that a tick runs ``delay`` seconds late. ``hosts`` is the size of the cluster."""
         elapsed, self._sampled_at = now - self._sampled_at, now
         self._peak_delay = max(self._peak_delay * 0.5 ** (elapsed / _PEAK_HALF_LIFE), min(delay, _MAX_PEAK))
         # One sample at most doubles the average, because a pause of the whole machine is no overload.
@@ -77,14 +86,14 @@ class Load:
 
     @property
     def extra_exchange_timeout(self) -> float:
-        """Further seconds for a handshake, a request, or a change that crosses the cluster."""
+        """Seconds to add to the timeout of a handshake, a request, or a change that crosses the cluster."""
         return _MESSAGES_IN_A_ROW * self.extra_timeout
 
     @property
     def extra_probe_timeout(self) -> float:
-        """Further seconds for a probe that daemons handle instead of kernels.
+        """Seconds to add to the timeout of a probe that daemons handle instead of kernels.
 
-        It can be delayed four times: when it is sent, received, answered and read. So even one late tick
-        counts.
+        Such a probe can be delayed four times: when it is sent, received, answered and read. So this includes
+        four times the recent peak delay, even if the average is low.
         """
         return self.extra_timeout + 4 * max(0.0, self._peak_delay - _HARMLESS_PEAK)

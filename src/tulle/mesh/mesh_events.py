@@ -1,6 +1,6 @@
 """The events that ``Mesh.collect`` returns.
 
-The caller carries out Dial, CloseLink, Writable and Resolve; the others are information.
+The caller carries out Dial, CloseLink, Writable and Resolve; the other events only report a change.
 """
 
 from collections.abc import Mapping
@@ -21,7 +21,8 @@ hosts.
 
 
 class Planned(StrEnum):
-    """The reasons to close a connection that are no failure. All other reasons are plain text."""
+    """The reasons for closing a connection that do not indicate a failure. All other reasons are plain
+    text."""
 
     DUPLICATE = "there is another connection to the same peer"
     IDLE = "idle"  # the link is not needed; this text is part of the protocol
@@ -46,8 +47,9 @@ class Resolve(msgspec.Struct, frozen=True):
 class CloseLink:
     """Close this connection, which the mesh has already removed.
 
-    ``final_message`` contains bytes that tell the other end the reason. Try for a moment to send them and
-    what was queued before. None: close immediately.
+    ``final_message`` contains bytes that tell the other end the reason. The caller tries for a moment to send
+    the data that is still queued, and then these bytes. If it is None, the caller closes the connection
+    immediately.
     """
 
     link: LinkId
@@ -66,7 +68,7 @@ class LinkUp:
     """There is a new link to ``peer``; its transports can start.
 
     - ``conn_uid``: an id of the connection that both ends know.
-    - ``transports``: what both ends support; control messages refer to them by index.
+    - ``transports``: the transports that both ends support; control messages refer to them by index.
     - ``session_key``: the secret of this connection, None without a password.
     - ``both_trusted``: both ends trust each other's subnet, so frames need no encryption.
     - ``native``: the peer runs tulle, and its kernel answers echo requests.
@@ -122,16 +124,21 @@ class ShortIdChanged(msgspec.Struct, frozen=True):
 
 
 class IsClone(msgspec.Struct, frozen=True):
-    """Another machine is this host, and still runs, according to the host at ``witness``."""
+    """This machine is a clone: another running machine has its peer ID, and takes precedence
+    (``mesh.moves``).
+
+    ``witness`` is the IP address of the host that says so.
+    """
 
     witness: str
 
 
 class HostAddresses(msgspec.Struct, frozen=True):
-    """A host's entry in the address book, the latest addresses first.
+    """A host's entry in the address book. Each tuple has the latest addresses first.
 
-    ``announced``: its own addresses, the first of which is in ``subnet``. ``dialled``: where hosts have
-    connected to it. ``guessed``: where its connections came from, with our own port.
+    - ``announced``: the addresses that the host lists as its own. The first one is in ``subnet``.
+    - ``dialled``: the addresses at which other hosts have connected to it.
+    - ``guessed``: the source addresses of its connections, combined with our own mesh port.
     """
 
     announced: tuple[Address, ...] = ()

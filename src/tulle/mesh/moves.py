@@ -1,17 +1,23 @@
 """Decides which of two machines with the same peer ID is the host, and which is a copy.
 
-A state that starts on another machine may be a clone, a restored backup, or a host with new hardware. Such a
-*move* is pending at first, and the machine loses against the machine that it was copied from. The move is
-complete once a link has lasted long enough, which shows that the previous machine is gone. From then on the
-new machine has the current data, so the previous machine loses if it boots again.
+If a host's state directory starts on another machine, that is a *move*. The new machine may be a clone, a
+restored backup, or the host with new hardware. Each handshake carries the counts of moves, and the machine
+with the lower ``rank`` is the copy:
+
+1. A move is *pending* at first, which lowers the rank. So the new machine loses against the original.
+2. The move is *completed* once a link of the new machine has lasted long enough, which shows that the
+   original is gone. That raises the rank. The new machine has the current data by now, so the original loses
+   if it boots again.
 """
 
 from typing import NamedTuple
 
 PROBATION = 3600.0
-"""Seconds for which a link must last. Longer than an original is off while its disk is copied."""
+"""Seconds for which a link must last to complete a move. That is longer than an original machine is switched
+off while its disk is copied."""
 UNWITNESSED_PROBATION = 7 * 86_400.0
-"""The same if the other end has a pending move too: a copy of a whole cluster may run in a test network."""
+"""Replaces ``PROBATION`` if the other end of the link has a pending move too. Both machines may then belong
+to a copy of a whole cluster that runs in a test network."""
 
 
 class Moves(NamedTuple):
@@ -25,11 +31,16 @@ class Moves(NamedTuple):
         return self.completed - self.pending
 
     def overruling(self) -> Moves:
-        """The moves of a loser that a user starts again. They outrank a winner that has completed a move."""
+        """The moves that a machine stores when it is stopped as a clone.
+
+        They apply only if a user starts the machine again, and so declares it to be the host. It must then
+        outrank the other machine, even if that machine has completed a move.
+        """
         return Moves(completed=self.completed + 2)
 
     def after(self, seconds: float, other_end: Moves) -> Moves:
-        """The moves once a link has been up for so long. Both of its ends compute the same."""
+        """The moves after a link has been up for ``seconds``. Both ends of the link compute the same
+        result."""
         if self.pending and seconds >= (UNWITNESSED_PROBATION if other_end.pending else PROBATION):
             return Moves(completed=self.completed + 1)
         return self

@@ -1,26 +1,10 @@
-"""Hosts without a daemon: what the others keep of them, and for how long.
+"""The time limits for which other hosts keep their state about a host whose daemon is down.
 
-A daemon that dies or restarts leaves the mesh, but the containers of its host continue, and the kernels still
-transport their frames. So the others keep sending there, and resolve the DNS names of the host.
+A daemon that dies or restarts leaves the mesh, but its containers keep running, and the kernels still carry
+their frames. So the other hosts keep sending frames there, and keep resolving the host's DNS names. Several
+packages share the limits below, which are in seconds. ``Kept`` stores values for such a time.
 
-=============  =====  ======================================  ==============================================
-Time           s      What is kept so long                    Reason
-=============  =====  ======================================  ==============================================
-``RECONNECT``  1      the place in the topology               connections often return at once
-``NOTICE``     2      the hop to a neighbour, whatever the    neighbours notice an outage one after another;
-                      routes say                              until then, routes pass through that host
-``RESTART``    10     names while no frames come; paths that  a daemon restarts in less
-                      only the kernels still use
-``SILENCE``    60     paths while no echo is answered; after  short underlay outages, and a
-                      our own restart, saved names and the    restart of all daemons, take less
-                      links of the last run
-``ABSENCE``    300    every advice to remove the host         machines restart in less
-``SEARCH``     3600   a lost host's place on the rings, and   longer outages are rare; the search for the
-                      its failed connections in ``status``    host never ends
-=============  =====  ======================================  ==============================================
-
-The rings in the table come from ``topology.rings``. The sleeve ends with its daemon, so none of this keeps
-its paths.
+None of this applies to the sleeve's paths, because the sleeve stops with its daemon.
 """
 
 import math
@@ -28,11 +12,27 @@ import math
 from tulle.mesh.peername import PeerName
 
 RECONNECT = 1.0
+"""How long an unreachable host stays in the topology, because connections often return immediately."""
+
 NOTICE = 2.0
+"""How long the hop to a lost neighbour stays in the forwarding tables, whatever the routes say. Its
+neighbours notice the outage one after another, and until then the routes pass through that host."""
+
 RESTART = 10.0
+"""Longer than the restart of a daemon. A host's DNS names are kept this long while no frames come from it,
+and so are the paths that only the kernels still use."""
+
 SILENCE = 60.0
+"""Longer than a short underlay outage, or a restart of all daemons. A path is kept this long while no echo is
+answered. After its own restart, a daemon keeps its saved DNS names and the links of its last run this long.
+"""
+
 ABSENCE = 300.0
+"""Longer than the reboot of a machine. tulle does not advise removing a host before this time."""
+
 SEARCH = 3600.0
+"""How long a lost host keeps its place on the hash rings (``topology.rings``), and its failed connections
+stay in ``status``. Longer outages are rare. The host is still dialled afterwards, for ever."""
 
 
 class Kept[V]:

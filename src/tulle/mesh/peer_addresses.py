@@ -14,12 +14,13 @@ from tulle.errors import UserError
 Address = tuple[str, int]
 """IP address and port."""
 
-_EVERYBODY = IPv4Address("255.255.255.255")
+_BROADCAST = IPv4Address("255.255.255.255")
 _LABEL = r"[A-Za-z0-9_](?:[A-Za-z0-9_-]{0,61}[A-Za-z0-9_])?"
 _HOST = re.compile(rf"(?=.{{1,253}}\Z){_LABEL}(?:\.{_LABEL})*\.?\Z")
 _PORT = re.compile(r"[0-9]{1,5}\Z")
 _ZONE = re.compile(r"[A-Za-z0-9_.@+-]{1,15}\Z")
-"""The name of an interface. Python accepts any text there, even line breaks."""
+"""The zone of an IPv6 address, which must be an interface name. Python's ``ipaddress`` accepts any text
+there, even line breaks."""
 _LIKE_A_PORT = re.compile(r"[^\[].*[^:]:6783\Z")
 """An IPv6 address whose last group looks like the mesh port."""
 
@@ -43,9 +44,9 @@ def parse_target(text: str) -> Target:
     text = text.strip()
     host, port = split_port(text)
     ip = parse_ip_address(host)
-    named = ip is None and _HOST.match(host) and not _looks_numeric(host)
-    fits = port is None or (_PORT.match(port) and 0 < int(port) < 1 << 16)
-    if not fits or (ip is None and not named) or (ip is not None and ip.is_unspecified):
+    is_dns_name = ip is None and _HOST.match(host) and not _looks_numeric(host)
+    has_valid_port = port is None or (_PORT.match(port) and 0 < int(port) < 1 << 16)
+    if not has_valid_port or (ip is None and not is_dns_name) or (ip is not None and ip.is_unspecified):
         raise UserError(
             f"{text[:80]!r} is not a peer; write its address or name, like 10.0.0.7, host2:6783 or"
             " [2001:db8::7]:6783"
@@ -76,7 +77,7 @@ def parse_host_address(text: str) -> Address | None:
     ip = None if address is None else ip_address(without_zone(address[0]))
     if ip is None or ip.is_unspecified or ip.is_loopback or ip.is_link_local or ip.is_multicast:
         return None
-    return None if ip == _EVERYBODY else address
+    return None if ip == _BROADCAST else address
 
 
 def format_address(address: Address) -> str:
@@ -88,8 +89,8 @@ def format_address(address: Address) -> str:
 def encode_address(address: Address) -> str:
     """The address for gossip and storage: ``192.0.2.7:6783`` or ``2001:db8::7#6783``.
 
-    Versions that connect over IPv4 only ignore the second form, and would connect in vain to the usual
-    bracketed form. Weave Net ignores it for inbound connections.
+    IPv6 addresses do not get the usual brackets, because versions that connect only over IPv4 would dial such
+    an address in vain. They ignore the form with ``#``. Weave Net ignores it only for inbound connections.
     """
     ip, port = address
     return f"{ip}#{port}" if ":" in ip else f"{ip}:{port}"
@@ -101,7 +102,7 @@ def is_encoded_ipv6(text: str) -> bool:
 
 
 def split_port(text: str) -> tuple[str, str | None]:
-    """Host and port as they are written, without brackets; None: there is no port."""
+    """Split an address into host and port, without checking them. The port is None if there is none."""
     if text.startswith("["):
         host, bracket, rest = text[1:].partition("]")
         if not bracket or (rest and not rest.startswith(":")):
@@ -124,7 +125,8 @@ def without_zone(ip: str) -> str:
 
 
 def source(ip: str) -> str:
-    """What counts as one host in limits: an IPv4 address, or the /64 prefix of an IPv6 address."""
+    """The key under which rate limits count a sender: its IPv4 address, or the /64 prefix of its IPv6
+    address."""
     return IPv6Address(ip).packed[:8].hex() if ":" in ip else ip
 
 

@@ -17,8 +17,8 @@ class ConnectionSummary:
     """A connection as one of its ends describes it.
 
     ``address`` is "ip:port" of the other end: the dialled address of an outbound connection, the ephemeral
-    address of an inbound connection. It comes from another host, so it is printable, but may be invalid.
-    ``established``: container frames pass, not only gossip.
+    address of an inbound connection. It comes from another host and is only checked to be printable, so it
+    may be invalid. ``established``: container frames pass, not only gossip.
     """
 
     name: PeerName
@@ -31,8 +31,8 @@ class ConnectionSummary:
 class PeerSummary:
     """A peer and its connections, as it described them in ``version``.
 
-    ``uid`` is new after each restart. The highest (version, uid) is current. ``short_id`` (0 to 4095) is None
-    if the peer has none.
+    ``uid`` is new after each restart. Of two descriptions, the one with the higher (version, uid) is current.
+    ``short_id`` (0 to 4095) is None if the peer has none.
     """
 
     name: PeerName
@@ -47,5 +47,6 @@ class PeerSummary:
         return {connection.name for connection in self.connections}
 
     def __hash__(self) -> int:
-        """Without the connections: hashing hundreds of them would be slow, and the version implies them."""
+        """Leaves out the connections: hashing hundreds of them would be slow, and the version implies
+        them."""
         return hash((self.name, self.uid, self.version))

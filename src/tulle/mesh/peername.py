@@ -49,16 +49,17 @@ def parse_name(text: str) -> PeerName:
 
 
 def called[Host](text: str, hosts: Mapping[Host, Sequence[str]]) -> list[Host]:
-    """The hosts that a user means by ``text``. Each value of ``hosts`` is (host name, peer ID, fingerprint).
+    """The keys of the hosts that a user means by ``text``, which is a host name, a peer ID or a fingerprint.
 
-    A compromised host can choose any host name. So a peer ID takes precedence, and a fingerprint is never
-    taken for a host name. Case matters only if several hosts match.
+    Each value of ``hosts`` is (host name, peer ID, fingerprint of the host key). A compromised host can
+    choose any host name, even another host's ID. So a matching peer ID takes precedence over host names, and
+    a text in the form of a fingerprint never matches a host name. Case matters only if several hosts match.
     """
     with suppress(ValueError):  # a peer ID may be shortened
         text = format_name(parse_name(text))
     folded = text.casefold()
     matches = [host for host, names in hosts.items() if folded and folded in map(str.casefold, names)]
-    identified = [host for host in matches if folded in hosts[host][1:]]
+    identified = [host for host in matches if folded in hosts[host][1:]]  # by peer ID or fingerprint
     if identified or _FINGERPRINT.fullmatch(folded):
         return identified
     return [host for host in matches if text in hosts[host]] or matches

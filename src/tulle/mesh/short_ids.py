@@ -17,6 +17,8 @@ def draw(rng: Random) -> int:
 
 
 class ShortIds:
+    """Tracks which peers claim each short id, and which of them owns it."""
+
     def __init__(self) -> None:
         self._claims: dict[int, set[PeerName]] = {}
         self.owners: dict[int, PeerName] = {}

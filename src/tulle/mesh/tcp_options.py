@@ -10,5 +10,6 @@ UNACKNOWLEDGED_AFTER = KEEP_ALIVE + 1
 """Seconds without a segment from the other machine, after which a keep-alive packet must have been lost."""
 
 MSS = 536
-"""Segments fit packets of 576 bytes, like the sleeve's smallest datagrams, so gossip needs no path MTU
-discovery. The other end obeys it too, whatever its version. It must be set before the TCP handshake."""
+"""The maximum segment size. Such segments fit into packets of 576 bytes, like the sleeve's smallest
+datagrams, so gossip needs no path MTU discovery. TCP makes the other end obey this size too, whatever its
+version of tulle. The option must be set before the TCP handshake."""

@@ -10,15 +10,15 @@ _ROUNDING = 1e-6
 class TokenBucket:
     """At most ``capacity`` tokens, refilled at ``per_second``.
 
-    ``take`` asks for permission. ``spend`` records costs that cannot be refused; the level may become
-    negative.
+    ``take`` asks for permission. ``spend`` records costs that cannot be refused, so the level may become
+    negative. ``mono`` is the current monotonic time in seconds.
     """
 
     def __init__(self, capacity: float, per_second: float) -> None:
         self._capacity = capacity
         self._rate = per_second
         self._level = capacity
-        self._seen = float("-inf")
+        self._seen = float("-inf")  # the time of the last refill
 
     def take(self, mono: float) -> bool:
         """Take one token; False if there is none."""
@@ -55,6 +55,8 @@ class TokenBuckets:
         self._buckets: dict[Hashable, TokenBucket] = {}
 
     def of(self, source: Hashable) -> TokenBucket:
+        """The bucket of this source. A new source gets a full bucket, and may evict the least recently
+        used."""
         bucket = self._buckets[source] = self._buckets.pop(source, self._new())
         if len(self._buckets) > self._max_buckets:
             del self._buckets[next(iter(self._buckets))]

@@ -46,17 +46,18 @@ class LinkView(msgspec.Struct, frozen=True):
 
 
 class TargetState(StrEnum):
-    """The state of an address that we connect to. ``IGNORED``: its host has left the cluster, or is reached
-    only through other peers, because this host lacks its IP version or needs no link to it, or the
-    address is private to another site."""
+    """The state of an address that we dial."""
 
-    WAITING = "waiting"
-    CONNECTING = "connecting"
-    RETRYING = "retrying"
-    FAILED = "failed"
-    PENDING = "pending"
-    ESTABLISHED = "established"
+    WAITING = "waiting"  # the next attempt is not due yet, and there was no error
+    CONNECTING = "connecting"  # an attempt is in progress
+    RETRYING = "retrying"  # an attempt is in progress, after an error
+    FAILED = "failed"  # the last attempt or connection has failed
+    PENDING = "pending"  # its host has a link, but container frames do not pass
+    ESTABLISHED = "established"  # its host has a link, and container frames pass
     IGNORED = "ignored"
+    """The missing link is not a problem, for one of these reasons: the host has left the cluster, this host
+    needs no link to it, this host lacks the address's IP version, or the address is private to another site.
+    """
 
 
 class DialFailure(StrEnum):
@@ -76,13 +77,15 @@ class DialFailure(StrEnum):
 
 
 class TargetView(msgspec.Struct, frozen=True):
-    """An address that we connect to.
+    """An address that we dial.
 
-    ``target`` is what the operator configured, or the address itself if it was discovered. ``reason`` says
-    why the last attempt failed, and ``failure`` is its machine-readable category. ``retry_at`` (monotonic) is
-    when the next attempt is due, ``never`` that there will be none. ``peer`` is the peer that responded there
-    last. ``unneeded``: the address only served to find the cluster, and no unreached host is expected there,
-    so its failure is not a problem.
+    - ``target``: what the operator has configured, or the address itself if it was discovered.
+    - ``address``: None while a configured DNS name is not resolved.
+    - ``reason``: why the last attempt failed. ``failure`` is its machine-readable category.
+    - ``retry_at``: when the next attempt is due, on the monotonic clock. ``never``: there will be no attempt.
+    - ``peer``: the peer that responded there last.
+    - ``unneeded``: its failure is not a problem, because the address only served to find the cluster, and no
+      unreached host is expected there.
     """
 
     target: str

@@ -17,8 +17,8 @@ class Heartbeat(msgspec.Struct, frozen=True):
 
 
 class Control(msgspec.Struct, frozen=True):
-    """A message between the transports of both ends. ``transport`` is an index in the common list of the
-    handshake."""
+    """A message between the transports of both ends. ``transport`` is an index into the list of transports
+    that both ends have offered in the handshake."""
 
     transport: int
     tag: int
@@ -122,7 +122,8 @@ class Session(Protocol):
         """The first bytes to send, without waiting for the other end."""
 
     def receive(self, data: bytes) -> list[Features | Message]:
-        """Process received bytes, in parts of any size. The first result is Features. Raises BadMessage."""
+        """Process received bytes, in parts of any size. The first item of a connection is ``Features``.
+        Raises BadMessage."""
 
     def data_to_send(self) -> bytes:
         """Bytes of the handshake to send after each ``receive``; b"" if there are none."""

@@ -1,4 +1,8 @@
-"""Encodes and decodes the messages of Weave Net's protocol."""
+"""Encodes and decodes the messages of Weave Net's protocol on the mesh's TCP connections.
+
+Each message begins with a tag byte. In gossip, broadcasts and unicasts, a header and the payload follow as
+values in gob, Go's serialization format.
+"""
 
 from functools import lru_cache
 from typing import Any
@@ -20,7 +24,8 @@ from tulle.mesh.wire_protocol.weave import gob
 
 HEARTBEAT, GOSSIP, UNICAST, BROADCAST, CONTROL = 0, 4, 5, 6, 7
 BARE_CONTROL = (1, 2, 3)
-"""Tags of control messages of old Weave Net peers, which have one transport, and send no index of it."""
+"""Tags of control messages of old Weave Net peers, which have only one transport. Their messages lack the
+``CONTROL`` tag and the transport's index."""
 
 ENQUIRY, CLOSE_REASON, KEY_EXCHANGE = 0x65, 0x66, 0x67  # ENQUIRY is a ``HeartbeatRequest``
 """Tags that only tulle uses. Weave Net ignores unknown tags."""
@@ -107,7 +112,7 @@ def _encode_header(*values: object) -> bytes:
 
 
 def _decode(data: bytes, fields: int) -> tuple[Any, ...]:
-    """The header's values, ``fields`` in number, and the payload. Headers repeat, so they are cached."""
+    """Decode a header of ``fields`` values, and the payload after it. Headers repeat, so they are cached."""
     header, payload = gob.split(data, fields)
     if len(header) > _MAX_HEADER:
         raise BadMessage("a gossip channel has an overlong name")

@@ -28,13 +28,14 @@ MAX_BODY = MAX_FRAME - OVERHEAD
 """Maximum bytes in a message with its tag."""
 
 USE_ONE = "start the new host with the password of the other host, or as `tulle host invite` says there"
+"""The remedy in error messages about different passwords."""
 OTHER_PASSWORD = f"the peer uses another password: {USE_ONE}"
 
 LENGTH_SIZE = 4
 
 _UNREADABLE = bytes(OVERHEAD)
-"""A body that cannot be decrypted. So the other end notices that the passwords differ, but learns nothing
-else."""
+"""A body that cannot be decrypted, which an end that ``waits`` sends instead of its features. So the other
+end notices that the passwords differ, but learns nothing else."""
 
 _Step = Callable[[], "Features | Message | None"]
 
@@ -42,10 +43,9 @@ _Step = Callable[[], "Features | Message | None"]
 class MessageStream:
     """Converts between messages and the bytes of one end of a connection.
 
-    With ``waits``, it sends its features only after it has decrypted the other end's features.
-
-    Any message that is encrypted with the password allows an attacker to test guesses. An end that waits
-    sends none to hosts that do not know the password.
+    With ``waits``, this end sends its features only after it has decrypted the other end's features. Any
+    message that is encrypted with the password lets an attacker test guesses offline, and an end that waits
+    sends no such message to a host that does not know the password.
     """
 
     def __init__(
@@ -66,7 +66,8 @@ class MessageStream:
         self._wanted = LENGTH_SIZE
 
     def receive(self, data: bytes) -> list[Features | Message]:
-        """See ``Session``. An invalid message also discards earlier ones in the same data."""
+        """Parse received bytes. Raises BadMessage, which also discards the valid messages before the
+        error."""
         self._received += data
         arrived: list[Features | Message] = []
         while len(self._received) >= self._wanted:

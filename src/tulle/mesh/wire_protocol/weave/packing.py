@@ -4,9 +4,9 @@ Each direction of a connection is one stream, so a new version of a recently sen
 message ends with a sync flush, whose four constant bytes are omitted (as in RFC 7692), so it can be
 decompressed immediately.
 
-Only the messages of gossip channels are compressed, because their size counts towards the sender's rate
-limit. Encrypted connections are not compressed, because the length of a message would reveal something about
-its content.
+Only the messages of gossip channels may be compressed. Their decompressed size counts towards the sender's
+rate limit, which other messages lack. Encrypted connections are not compressed, because the length of a
+message would reveal something about its content.
 """
 
 import zlib
@@ -18,7 +18,8 @@ FEATURE = "Deflate"
 """The feature by which a peer announces that it can decompress messages. Weave Net ignores it."""
 
 PACKED = 0x67
-"""The tag of a compressed message. ``KEY_EXCHANGE`` has the same value, on encrypted connections."""
+"""The tag of a compressed message. ``KEY_EXCHANGE`` has the same value, but occurs only on encrypted
+connections, which are not compressed."""
 
 MIN_SIZE, MAX_SIZE = 128, 1 << 20
 """Minimum and maximum bytes of messages that are compressed."""
@@ -26,7 +27,8 @@ MIN_SIZE, MAX_SIZE = 128, 1 << 20
 _PACKABLE = frozenset((GOSSIP, UNICAST, BROADCAST))
 _TAIL = b"\x00\x00\xff\xff"
 _LEVEL, _WINDOW, _MEMORY = 3, -13, 6
-"""zlib's settings (-13: no header). They take only about 80 kB per connection, because there may be 200."""
+"""zlib's settings (-13: no header). They are chosen to take only about 80 kB per connection, because there
+may be 200 connections."""
 
 
 class Packer:

@@ -1,7 +1,8 @@
 """The protocol of one connection with Weave Net, version 2, without I/O.
 
-Both ends send "weave", the lowest and highest supported version, and whether they use a password, then also a
-public key. The rest is a ``MessageStream``. Weave Net supports versions 1 and 2, tulle only version 2.
+Each end first sends "weave", its lowest and highest supported version, and whether it uses a password. With a
+password, a public key follows. The rest is a ``MessageStream``. Weave Net supports versions 1 and 2, tulle
+only version 2.
 """
 
 from collections.abc import Callable, Mapping
@@ -53,10 +54,10 @@ class WeaveSession:
 
     @property
     def renewable_keys(self) -> None:
-        """Weave Net's protocol has one key for each connection."""
+        """None: Weave Net's protocol keeps one key for the whole connection."""
 
     def forget_session_key(self) -> None:
-        """See ``Session``. It is needed for as long as there is a connection."""
+        """Does nothing: in Weave Net's protocol, the key is needed for as long as the connection lasts."""
 
     def start(self) -> bytes:
         """The first bytes to send. Without a password, this is the complete handshake of this end."""
@@ -66,7 +67,8 @@ class WeaveSession:
         return header + b"\x01" + public_key(self._private_key)
 
     def receive(self, data: bytes) -> list[Features | Message]:
-        """See ``Session``. An invalid message also discards earlier ones in the same data."""
+        """Parse received bytes. Raises BadMessage, which also discards the valid messages before the
+        error."""
         if self._step is None:
             return self._open_stream().receive(data)
         self._received += data
@@ -80,7 +82,10 @@ class WeaveSession:
         return self._stream.data_to_send() if self._stream is not None else b""
 
     def likely_reason(self) -> str:
-        """See ``Session``. Weave Net closes a connection without a reason if the passwords differ."""
+        """Guess why the other end has closed the connection; "" if unknown.
+
+        Weave Net gives no reason if the passwords differ, so the step at which the handshake ended must tell.
+        """
         if self._key is not None and not self._open_stream().has_features:
             return f"the peer most likely uses another password: {USE_ONE}"
         if self._step != self._read_flag:

@@ -1,4 +1,7 @@
-"""Encodes and decodes the topology in Weave Net's format."""
+"""Encodes and decodes the topology in Weave Net's format.
+
+The format is a gob stream with two values for each peer: the peer's own fields, then its connections.
+"""
 
 from collections.abc import Iterable
 from dataclasses import replace
@@ -56,8 +59,11 @@ def encode_topology(peers: Iterable[PeerSummary]) -> bytes:
 
 
 def without_dials_over_ipv6(peer: PeerSummary) -> PeerSummary:
-    """The same peer for Weave Net, which would try the address of each outbound connection for ever
-    (``addPeerTargets`` in weaveworks/mesh's connection_maker.go)."""
+    """A copy of this description for Weave Net, in which all IPv6 connections are marked as inbound.
+
+    Weave Net cannot connect over IPv6, but would dial the address of each outbound connection for ever
+    (``addPeerTargets`` in weaveworks/mesh's connection_maker.go).
+    """
     if not any(
         connection.outbound and is_encoded_ipv6(connection.address) for connection in peer.connections
     ):

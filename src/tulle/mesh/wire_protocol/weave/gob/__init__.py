@@ -1,5 +1,5 @@
-"""Encodes and decodes gob, Go's self-describing format, as far as Weave Net's protocol needs it. Weave Net's
-protocol uses it for nearly all messages.
+"""Encodes and decodes gob, Go's self-describing format, as far as Weave Net's protocol needs it. Nearly all
+messages of that protocol use gob.
 
 **Schemas** consist of five basic kinds and four constructors::
 
@@ -15,8 +15,8 @@ protocol uses it for nearly all messages.
 
 Create each schema once, as a module constant, because compiled readers and writers are cached for it. Readers
 match fields by name and kind. The names of types (first argument of Struct, optional last of Map and Slice)
-have no meaning for readers. They are only needed to produce the same bytes as Weave Net. There, a struct that
-first occurs in a map, or behind a pointer in a slice, has no name (``""``).
+have no meaning for readers. They are only needed to produce the same bytes as Weave Net. In Weave Net's
+streams, a struct that first occurs in a map, or behind a pointer in a slice, has no name (``""``).
 
 **Values.**
 
@@ -39,9 +39,9 @@ not: ``Optional(Map)`` distinguishes them, and a plain ``Map`` decodes to ``{}``
 
 **Streams.** ``encode((SCHEMA, value), ...)`` writes one stream, with the definition of each type before its
 first use. ``decode(data, SCHEMA, ...)`` reads exactly these values, in this order, to the end. ``Encoder``
-and ``Decoder`` do the same for streams of unknown length, and allow to cache the bytes of repeated values
+and ``Decoder`` do the same for streams of unknown length, and let callers cache the bytes of repeated values
 (``body``, ``Encoded``). Unknown fields are skipped, missing ones are zero, and a field of another kind is an
-error, also int instead of uint. Decoding raises BadMessage and nothing else. Encoding a value that does not
+error, even int instead of uint. Decoding raises BadMessage and nothing else. Encoding a value that does not
 fit its schema raises ValueError, TypeError or OverflowError.
 """
 

@@ -1,7 +1,8 @@
-"""Decodes a stream of gob messages, within limits.
+"""Decodes a stream in gob, Go's serialization format. The bytes come from other hosts, so sizes are limited.
 
-Each message is a length, a signed type number and a body. A negative number defines that type, and a positive
-one precedes a value of it. Numbers below ``LOWEST_ID`` are built-in types, which need no definition.
+Each message is a length, a signed type number and a body. With the number -n, the body is the definition of
+type n. With the number n, the body is a value of type n. Numbers below ``LOWEST_ID`` are built-in types,
+which need no definition.
 """
 
 from functools import lru_cache
@@ -22,7 +23,10 @@ _TRUNCATED = "a message ends in the middle of a value"
 
 
 class Encoded(NamedTuple):
-    """An encoded value with the definitions that it needs. Equal ones have equal values."""
+    """A value that is not decoded yet, with the type definitions that precede it in its stream.
+
+    Equal instances decode to equal values, so callers can use them as the keys of a cache.
+    """
 
     definitions: tuple[bytes, ...]
     message: bytes
@@ -102,7 +106,10 @@ def split(data: bytes, count: int) -> tuple[bytes, bytes]:
 
 @lru_cache(maxsize=128)
 def _top_level_reader(kind: Plain, number: int, definitions: tuple[bytes, ...]) -> Read:
-    """Cached for all streams, because peers repeat the same definitions in every message."""
+    """The reader for a whole message, whose value has the sender's type ``number``.
+
+    It is cached across streams, because peers repeat the same definitions in every stream.
+    """
     read = reader(kind, number, _parse(definitions))
     if isinstance(kind, Struct):
         return read

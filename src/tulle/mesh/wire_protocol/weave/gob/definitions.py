@@ -1,6 +1,9 @@
-"""Writes and reads the type definitions in a gob stream.
+"""Writes and reads the type definitions in a stream of gob, Go's serialization format.
 
-A definition is also a gob value. Its type ``WIRE`` needs no definition. Here, a ``kind`` is a gob type.
+A stream gives each struct, slice and map type a number, and defines the type before its first value. A
+definition is itself a gob value of the type ``WIRE``, which both ends know without a definition.
+
+Here, a ``kind`` is one of our types (``schema``), and a ``Sent`` is a type as the sender has defined it.
 """
 
 from collections.abc import Mapping
@@ -133,7 +136,8 @@ Sent = SentStruct | SentSlice | SentMap | SentOpaque
 
 
 def understand(described: Mapping[str, Any]) -> Sent:
-    """Convert a definition for the reader. Raises BadMessage if it is empty or ambiguous."""
+    """Convert a decoded ``WIRE`` value into a ``Sent`` type. Raises BadMessage if it is empty or
+    ambiguous."""
     given = [(form, body) for form, body in described.items() if body is not None]
     if len(given) != 1:
         raise BadMessage("a type definition is empty or ambiguous")
@@ -148,7 +152,7 @@ def understand(described: Mapping[str, Any]) -> Sent:
 
 
 def known_to_both() -> tuple[int, dict[int, Sent]]:
-    """The number and the definitions of ``WIRE`` itself, which are not in streams."""
+    """The type number of ``WIRE``, and the definitions of it and its parts, which no stream contains."""
     numbers = numbering((WIRE,))
     empty_definition: dict[str, Any] = dict.fromkeys(name for name, _ in WIRE.fields)
     sent: dict[int, Sent] = {}

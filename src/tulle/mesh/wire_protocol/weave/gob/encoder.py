@@ -1,4 +1,8 @@
-"""Encodes values as gob, the serialization format of Go, which Weave Net uses."""
+"""Encodes values as gob, the serialization format of Go, which Weave Net uses.
+
+A stream is a sequence of messages, each with a length, a type number and a body. The definition of a type
+precedes its first value. For speed, ``_writer`` builds one function for each type, and caches it.
+"""
 
 from collections.abc import Callable, Mapping, Sequence
 from functools import lru_cache
@@ -21,7 +25,7 @@ from tulle.mesh.wire_protocol.weave.gob.schema import (
     plain,
 )
 
-Write = Callable[[bytearray, Any], None]
+Write = Callable[[bytearray, Any], None]  # appends the encoding of a value to a buffer
 
 
 class Encoder:
@@ -29,11 +33,13 @@ class Encoder:
 
     def __init__(self) -> None:
         self._out = bytearray()
-        self._seen: tuple[Plain, ...] = ()
-        # By ``id`` of the type, which is kept so that its id is not reused.
+        self._seen: tuple[Plain, ...] = ()  # the top-level types that this stream has defined
+        # The bytes before each value of a type, by the type's ``id``. The entry also holds a reference to the
+        # type, so that Python does not reuse its ``id``.
         self._prefixes: dict[int, tuple[Type, bytes]] = {}
 
     def write(self, kind: Type, value_body: bytes) -> None:
+        """Append one value. ``value_body`` is its encoding from ``body``."""
         known = self._prefixes.get(id(kind))
         prefix = known[1] if known else self._define(kind)
         write_uint(self._out, len(prefix) + len(value_body))
@@ -134,6 +140,7 @@ _OMIT_ZERO, _OMIT_NONE, _ALWAYS = range(3)
 
 
 def _when_omitted(kind: Type) -> int:
+    """When gob leaves out a struct field of this type: if it is zero or empty, if it is None, or never."""
     inner = plain(kind)
     if isinstance(inner, Basic | Slice):
         return _OMIT_ZERO

@@ -1,8 +1,11 @@
-"""Reads one gob value, according to the sender's type definition.
+"""Reads one value in gob, Go's serialization format, according to the sender's type definition.
 
-``reader`` returns a function for one of our types and one of the sender's. It compares the types once, so
-that function only reads. Single bytes are read without a check: callers convert the IndexError at the end of
-the data to BadMessage. ``sent`` has the sender's type definitions, by its type numbers.
+``reader`` takes one of our types and one of the sender's, checks once that they match, and returns a function
+that only reads. Fields that our type lacks are skipped. ``sent`` has the sender's type definitions, by its
+type numbers.
+
+Single bytes are read without a bounds check. If the data ends early, callers convert the IndexError to
+BadMessage.
 """
 
 from collections.abc import Callable, Mapping
@@ -37,11 +40,12 @@ SPARE_ELEMENTS. Real elements are larger. Millions of tiny ones would take much 
 MAX_SKIP_DEPTH = 32
 """Maximum depth of values that are skipped. Our schema limits the depth of all other values."""
 
-FLOAT_ID, COMPLEX_ID = 4, 7
+FLOAT_ID, COMPLEX_ID = 4, 7  # built-in types that our schemas lack, but that may have to be skipped
 
 
 class Measured(bytes):
-    """The bytes of one value. ``left``: how many more elements it may have."""
+    """The bytes of one value, with a budget for its size: ``left`` more elements of slices and maps may
+    follow."""
 
     left: int
 
@@ -129,7 +133,7 @@ def _read_count(data: bytes, at: int) -> tuple[int, int]:
 
 
 def reader(kind: Plain, number: int, sent: Mapping[int, Sent]) -> Read:
-    """The function that reads a value of ``kind``, which has this type number of the sender.
+    """The function that reads a value of the sender's type ``number`` as our type ``kind``.
 
     Raises BadMessage if the two do not match.
     """
@@ -240,7 +244,7 @@ def _skipper(number: int, sent: Mapping[int, Sent]) -> Read:
 
 
 def _skip(number: int, sent: Mapping[int, Sent], data: bytes, at: int, depth: int) -> int:
-    """The position after a value with this type number of the sender."""
+    """Skip a value of the sender's type ``number``, and return the position after it."""
     if depth == 0:
         raise BadMessage("a value is nested too deeply")
     if number in (BOOL.wire_id, INT.wire_id, UINT.wire_id, FLOAT_ID):

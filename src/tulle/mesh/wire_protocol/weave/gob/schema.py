@@ -1,4 +1,5 @@
-"""The types with which callers describe gob values."""
+"""The types with which callers describe values in gob, Go's serialization format. The package has an
+example."""
 
 from dataclasses import dataclass, field
 
@@ -6,7 +7,7 @@ import msgspec
 
 
 class Basic(msgspec.Struct, frozen=True):
-    """A kind without a definition. ``wire_id`` is its number in all streams."""
+    """A built-in type, which needs no definition in a stream. ``wire_id`` is its number in all streams."""
 
     name: str
     wire_id: int
@@ -21,7 +22,8 @@ STRING = Basic("string", 6)
 
 @dataclass(frozen=True, slots=True)
 class Struct:
-    """Named fields in order; at most 127, so that the distance between two fields is one byte.
+    """Named fields in order; at most 127, because gob identifies a field by its distance from the previous
+    field, which the encoder writes as one byte.
 
     The hash is stored, because compiled readers and writers are looked up by it.
     """
