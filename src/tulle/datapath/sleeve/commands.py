@@ -1,7 +1,7 @@
-"""Commands from the pure part of the sleeve to ``host.sleeve``, and the reports in return.
+"""The commands that the sleeve's control logic sends to ``host.sleeve``, and the reports that come back.
 
-A path has an index for each direction, by which the receiver of a datagram identifies it, whatever the source
-address.
+``host.sleeve`` has the sockets, and moves the frames. The control logic opens a path (``OpenPath``), probes
+it with *messages* (``SendMessage``, ``ReceivedMessage``), and lets frames use it once it works (``UsePath``).
 """
 
 from collections.abc import Mapping
@@ -33,12 +33,14 @@ class Keys:
 
 @dataclass(frozen=True, slots=True)
 class NativePath:
-    """A path to a peer that runs tulle. ``keys`` None: not encrypted.
+    """A path to a peer that runs tulle. ``keys`` is None if the path is not encrypted.
 
-    Every datagram begins with ``send_index`` or ``receive_index`` (u64). Only the two ends know them, so an
-    attacker cannot forge datagrams of an unencrypted path without seeing its traffic. ``peer``: the kernel
-    must know from which neighbour a frame came, also on a path on which we send no frames. ``SetPeerNames``
-    has its short id.
+    Each direction has a 64-bit *index*, with which every datagram begins. The receiver identifies the path by
+    it, whatever the source address. Only the two ends know the indexes, so an attacker cannot forge datagrams
+    of an unencrypted path without seeing its traffic.
+
+    ``peer`` is the other end, whose short id comes from ``SetPeerNames``. The kernel must know from which
+    neighbour a frame came, even on a path on which we send no frames.
     """
 
     peer: PeerName
@@ -49,7 +51,8 @@ class NativePath:
 
 @dataclass(frozen=True, slots=True)
 class WeavePath:
-    """A path in Weave Net's packet format. ``dialler``: we opened the TCP connection (for nonces)."""
+    """A path in Weave Net's packet format. ``dialler``: we opened the TCP connection, which determines our
+    nonces."""
 
     me: PeerName
     peer: PeerName
@@ -61,7 +64,8 @@ class WeavePath:
 
 
 class OpenPath(msgspec.Struct, frozen=True):
-    """Accept datagrams of this path from now on. It comes with the link's first event, so none is lost."""
+    """Accept datagrams of this path from now on. It is sent as soon as the link is up, so no datagram is
+    lost."""
 
     path: PathId
     format: NativePath | WeavePath
@@ -74,7 +78,8 @@ class ClosePath(msgspec.Struct, frozen=True):
 
 
 class UsePath(msgspec.Struct, frozen=True):
-    """Send frames for the neighbour with this short id by this path; without a short id, stop sending."""
+    """Send the frames for the neighbour ``short_id`` over this path. If ``short_id`` is None, stop
+    sending."""
 
     path: PathId
     short_id: ShortId | None
@@ -82,19 +87,22 @@ class UsePath(msgspec.Struct, frozen=True):
     size: int
     """The largest UDP payload that passes."""
     group: int
-    """How many datagrams may be encrypted together, and so depend on each other; 0 means no limit."""
+    """How many datagrams may be encrypted together; 0 means no limit. If one of them is lost, all are
+    lost."""
     fragments: bool = False
-    """Larger datagrams pass in IP fragments. Only with Weave Net's format, like ``tentative``."""
+    """Whether datagrams above ``size`` pass in IP fragments. Only for Weave Net's format."""
     tentative: bool = False
-    """Larger datagrams may also pass whole, which is being tested."""
+    """Whether the search for the MTU still runs, and may raise ``size``. Only for Weave Net's format."""
     local: str = ""
     """The source address; "" lets the routing table choose."""
 
 
 class SendMessage(msgspec.Struct, frozen=True):
-    """Send a message of the pure part in one datagram, padded to a UDP payload of ``size`` bytes (0: none).
+    """Send a message of the control logic, such as a probe, in one datagram.
 
-    ``df``: the underlay must not fragment it. ``local``: the source address; "": the routing table chooses.
+    - ``size``: pad the UDP payload to this many bytes; 0 means no padding.
+    - ``df``: set the IP flag "don't fragment" (DF).
+    - ``local``: the source address; "" lets the routing table choose.
     """
 
     path: PathId
@@ -106,7 +114,7 @@ class SendMessage(msgspec.Struct, frozen=True):
 
 
 class SetPeerNames(msgspec.Struct, frozen=True):
-    """Set the short ids of all peers. Frames in Weave Net's format contain peer IDs instead."""
+    """Set the peer ID of each short id. The kernel uses short ids, but Weave Net's format has peer IDs."""
 
     names: Mapping[ShortId, PeerName]
 
@@ -141,9 +149,12 @@ class SendRefused(NamedTuple):
 
 
 class PathCounters(NamedTuple):
-    """The datagrams of one path since it was opened. ``expected`` is the number that the other end sent, so
-    ``expected - received`` were lost. ``dropped`` were forged, repeated, damaged or too late. ``small``: the
-    part of ``sent`` that is small enough for any MTU."""
+    """The datagrams of one path since it was opened.
+
+    - ``sent``: by this end. ``small`` counts those of them that are small enough for any MTU.
+    - ``expected``: the number that the other end has sent. So ``expected - received`` were lost.
+    - ``dropped``: arrived forged, repeated, damaged or too late.
+    """
 
     sent: int
     received: int

@@ -1,5 +1,8 @@
 """Decides when a sleeve path that has failed over to another address of its peer returns to the preferred
 address. Times are monotonic seconds.
+
+While the path uses another address, a *trial probe* to the preferred address accompanies some regular probes.
+The path returns once every trial probe has got a reply for ``STABLE_FOR`` seconds.
 """
 
 import math
@@ -17,7 +20,7 @@ class Failback:
 
     def __init__(self) -> None:
         self._probed_at = self._replied_at = -math.inf
-        self._works_since = math.inf
+        self._works_since = math.inf  # the first reply since the last unanswered trial probe
 
     @property
     def is_stable(self) -> bool:

@@ -1,8 +1,8 @@
 """Derives the keys and indexes of a sleeve path.
 
 An *index* is a 64-bit number at the start of each datagram that identifies the path and direction. Both ends
-compute keys and indexes from the number and the secret of their link. So the path needs no handshake, and is
-ready at the same time as the link.
+compute keys and indexes from their link's ``conn_uid`` and session key. So the path needs no handshake, and
+is ready at the same time as the link.
 """
 
 from tulle import hkdf
@@ -38,7 +38,7 @@ def native_path(peer: PeerName, secret: bytes, is_initiator: bool, encrypted: bo
 def session_secret(common: bytes, sender: PeerName, session: int) -> bytes:
     """The secret for a session of relayed frames.
 
-    ``sender`` chose the number of the session; ``common`` is the secret that both ends share.
+    ``session`` is a random number that ``sender`` has chosen; ``common`` is the secret that both ends share.
     """
     return _derive(common, b"session of " + name_bytes(sender) + session.to_bytes(8, "big"), _KEY_SIZE)
 

@@ -1,4 +1,8 @@
-"""The keys with which the sleeve encrypts relayed frames end to end. ``node.keys`` gathers them."""
+"""The keys with which the sleeve encrypts relayed frames end to end.
+
+Each host gossips a public key. Two hosts derive a shared secret from one host's key pair and the other host's
+public key. ``node.keys`` gathers the keys, and passes them to ``host.sleeve`` as ``EncryptEndToEnd``.
+"""
 
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
@@ -9,7 +13,7 @@ from tulle.mesh.peername import PeerName
 
 @dataclass(frozen=True, slots=True)
 class KeyPair:
-    """One of our key pairs, without its private key. ``generation`` counts them."""
+    """One of our key pairs, without its private key. ``generation`` increases with each new pair."""
 
     generation: int
     secret_with: Callable[[PeerName, bytes], bytes | None] = field(repr=False, compare=False)
@@ -27,8 +31,8 @@ class Pairing(NamedTuple):
 class EncryptEndToEnd:
     """Set the end-to-end keys, so that a relay cannot read the frames that it forwards for us.
 
-    Keys are renewed, and gossip takes time. So received frames may also use a peer's ``other_keys``, and our
-    previous key pair.
+    Hosts renew their keys, and gossip takes time to deliver the new ones. So a received frame may also use
+    our previous key pair, or one of the peer's ``other_keys``: its next or its previous key.
     """
 
     me: PeerName
@@ -39,7 +43,9 @@ class EncryptEndToEnd:
     own: tuple[KeyPair, ...]
     """Our valid key pairs, the current one first."""
     keyless: frozenset[PeerName] = frozenset()
-    """Frames to these peers are relayed as they are. Frames to other peers without a key are dropped."""
+    """The peers that are no members and have never announced a key, such as Weave Net. Frames to them are
+    relayed without end-to-end encryption. Frames to any other peer that is missing in ``keys`` are dropped.
+    """
     other_keys: Mapping[PeerName, tuple[bytes, ...]] = field(default_factory=dict)
     relay_only: frozenset[PeerName] = frozenset()
     """No direct path is expected to these peers, so new TCP connections get an MSS that suits a relay."""
@@ -54,6 +60,6 @@ class EncryptEndToEnd:
         return [Pairing(generation, key) for generation in self.generations for key in keys]
 
     def secret(self, peer: PeerName, pairing: Pairing) -> bytes | None:
-        """The secret of a valid pairing, which takes 0.1 ms; None if the peer's key is insecure."""
+        """Compute the secret of a valid pairing, which takes 0.1 ms. None if the peer's key is insecure."""
         (pair,) = (pair for pair in self.own if pair.generation == pairing.generation)
         return pair.secret_with(peer, pairing.peer_key)

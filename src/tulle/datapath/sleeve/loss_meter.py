@@ -1,23 +1,27 @@
 """Measures packet loss on a sleeve path, and limits how many datagrams are encrypted together.
 
-Datagrams that are encrypted as a group cost less CPU time, but one lost datagram loses the whole group. So
-the groups become smaller as the loss increases, and a slow path that has lost a few datagrams recently sends
-them singly. Loss is computed from the receiver's counters, and only from samples that are large enough.
+Datagrams that are encrypted as a *group* cost less CPU time, but one lost datagram loses the whole group. So
+the groups become smaller as the loss increases. A slow path that has lost a few datagrams recently sends them
+singly, because it has the CPU time for that.
+
+The replies to our probes carry the other end's counters: how many of our datagrams it has ``expected``, and
+how many it has ``received``. A *sample* is the growth of these counters over some time. It is evaluated only
+when it has enough datagrams.
 """
 
 import math
 
 _SAMPLE = 400
-"""Number of datagrams that make a sample, however short the time."""
+"""This many datagrams complete a sample, however short its time."""
 _SMALL_SAMPLE = 20
-"""Datagrams that are a sample after ``_LONG_SAMPLE`` seconds."""
+"""This many datagrams complete a sample that has lasted ``_LONG_SAMPLE`` seconds."""
 _LONG_SAMPLE = 10.0
 _MIN_LOST = 3
 """Minimum number of lost datagrams that is significant."""
 _SMOOTHING = 0.5  # the weight of the latest sample in ``loss``
 
 _LEVELS = ((0.001, math.inf), (0.007, 16), (0.02, 8), (1.0, 4))
-"""The size of groups up to each loss rate."""
+"""Pairs of a loss rate, and the size of groups up to that rate."""
 
 _SLOW_RATE = 15_000
 """Datagrams per second, about 175 Mbit/s, that one CPU can encrypt one by one. On faster paths, loss often
@@ -34,16 +38,18 @@ class LossMeter:
         self._limit = math.inf
         """The current size of groups."""
         self._limit_if_fast = math.inf
-        """The size of groups for this loss on a fast path."""
+        """The size of groups that the loss rate allows. Only a slow path goes below it."""
         self._recently_lost = 0.0
-        """Lost datagrams, decaying with each sample: on a slow path, one sample has too few."""
+        """The lost datagrams of recent samples, which decay. On a slow path, one sample has too few to
+        judge."""
         self._sample_start = now
         self._received = self._expected = self._excused = 0
         """The counters at the start of the sample."""
         self._credit = 0
-        """The last sample's surplus of arrivals, which offsets losses in the next. It comes from reordered
-        datagrams, and from excused probes that the other end's counters did not show yet."""
-        self._reports_to_skip = 0
+        """How many more datagrams arrived in the last sample than were expected. They offset losses in the
+        next sample. A surplus comes from reordered datagrams, and from excused probes that the other end's
+        counters did not show yet."""
+        self._reports_to_skip = 0  # see ``skip_outage``
 
     @property
     def group(self) -> int:
@@ -61,7 +67,8 @@ class LossMeter:
     def report(self, received: int, expected: int, excused: int, now: float) -> bool:
         """Evaluate the other end's counters since the path was opened. Returns whether ``group`` has changed.
 
-        ``excused``: probes whose loss says nothing, because they were too large or took another underlay.
+        ``excused`` counts our probes whose loss says nothing about the path, because they may have been too
+        large, or went to another address.
         """
         sent, arrived = expected - self._expected, received - self._received
         is_out_of_order = sent < 0 or arrived < 0
@@ -95,7 +102,8 @@ class LossMeter:
         self._received, self._expected, self._excused = received, expected, excused
 
     def _choose_limit_if_fast(self, share: float, lost: int) -> None:
-        """Reduce groups immediately, but increase them only when the loss is well below the limit."""
+        """Shrink groups after one lossy sample, but grow them only if even twice the average loss allows
+        it."""
         assert self.loss is not None
         if lost >= _MIN_LOST:
             self._limit_if_fast = min(self._limit_if_fast, _limit_for(share))

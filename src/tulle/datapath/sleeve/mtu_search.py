@@ -1,12 +1,15 @@
 """Finds the path MTU of the sleeve with test packets, as in RFC 8899.
 
-Several padded probes of different sizes are sent together; sizes that are answered pass. First come the
-expected size and one byte more, which is usually enough. Otherwise the sizes that are common in networks
-follow, and then the range between them is narrowed down.
+Several padded probes of different sizes are sent together, and a size *passes* if its probe is answered. The
+search tries these sizes, in order:
 
-The size in use is probed continuously. If such probes are lost while small probes pass, the path MTU has
-decreased: frames go in small datagrams until it is measured again. Larger sizes are tried from time to time,
-because the MTU may increase.
+1. The expected size, and one byte more. That is usually enough.
+2. The sizes that are common in networks.
+3. Sizes between the largest that has passed and the smallest that has failed, until the two are adjacent.
+
+The size in use is probed continuously; these probes are *confirmations*. If they are lost while small probes
+pass, the path MTU has decreased: frames go in small datagrams until it is measured again. Larger sizes are
+tried from time to time, because the MTU may increase.
 """
 
 import math
@@ -45,11 +48,13 @@ class _Probe(msgspec.Struct):
     size: int
     expires_at: float
     confirms: bool
-    """It tests the size in use, outside a search."""
+    """Whether it is a confirmation of the size in use, and not part of a search."""
 
 
 class PathSizeSearch:
-    """The result lies between ``size``, which passes, and ``_smallest_failed``. A search narrows that gap in
+    """Finds and watches the largest datagram that passes one path. The caller sends the ``due_probes``.
+
+    The result lies between ``size``, which passes, and ``_smallest_failed``. A search narrows that gap in
     *rounds* of probes; the next round begins when all of them are answered or lost.
 
     After ``restart``, the search is *exact*: it finds the last byte that passes, and tries each size twice.
@@ -60,7 +65,8 @@ class PathSizeSearch:
 
     def __init__(self, now: float) -> None:
         self.unanswered_searches = 0
-        """Unanswered probes of sizes that may be too large; they do not count as packet loss."""
+        """The number of search probes without a reply. They may have been too large, so they are not packet
+        loss."""
         self.extra_timeout = 0.0
         """Further seconds before a probe of the size in use counts as lost."""
         self._busy = False  # the path carries traffic
@@ -103,7 +109,7 @@ class PathSizeSearch:
         self._busy = busy
 
     def due_probes(self, rtt: float | None, alive: bool, now: float) -> list[tuple[int, int]]:
-        """Evaluate replies when ``next_probe`` has come. Returns probes to send as (number, size).
+        """If ``next_probe`` has come, count the overdue probes as lost. Returns new probes as (number, size).
 
         ``alive``: small probes are answered now. Only then do missing replies mean that a size is too large.
         """
@@ -180,12 +186,12 @@ class PathSizeSearch:
     def _intermediate_sizes(self) -> list[int]:
         """A few sizes between the largest that passes and the smallest that does not.
 
-        For a path that was measured before, one round with small and large steps shows whether its MTU has
-        increased.
+        An exact search divides that gap evenly. The periodic search sends only one round, with small and
+        large steps, which shows whether the MTU has increased.
         """
         span = self._smallest_failed - self.size
         if self._is_exact and span > 1 and self.size in COMMON_SIZES:
-            return [self.size + 1]  # usually that size is the limit, and one more byte shows it
+            return [self.size + 1]  # a common size is usually the limit, which one more byte proves
         if self._is_exact:
             parts = min(_PROBES_PER_ROUND + 1, span)
             return [self.size + span * part // parts for part in range(1, parts)]

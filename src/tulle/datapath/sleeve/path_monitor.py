@@ -1,8 +1,8 @@
 """The interface of the objects that test one sleeve path each.
 
 ``SleeveTransport`` has one per path: ``NativePathMonitor`` for peers that run tulle, ``WeavePathMonitor`` for
-Weave Net. A monitor tests continuously whether its path works and which packets pass. It is pure; ``collect``
-returns what to do.
+Weave Net. A monitor tests continuously whether its path works and which packets pass. It does no I/O:
+``collect`` returns what to do.
 """
 
 from typing import Protocol
@@ -63,11 +63,12 @@ class SendControlMessage(msgspec.Struct, frozen=True):
 PathEvent = (
     SendMessage | UsePath | PathUp | PathDown | PathSilent | Remapped | AddressConfirmed | SendControlMessage
 )
-"""``OpenPath`` and ``ClosePath`` come from the transport."""
+"""What a monitor can emit. ``OpenPath`` and ``ClosePath`` are not among them: ``SleeveTransport`` emits
+those."""
 
 
 class PathMonitor(Protocol):
-    """Tests one path. After each call, see ``collect`` and ``next_deadline``."""
+    """Tests one path. After each call, the caller must read ``collect`` and ``next_deadline``."""
 
     def start(self, now: Instant) -> None:
         """The path is open: start testing."""
@@ -102,7 +103,7 @@ class PathMonitor(Protocol):
     def busy_until(self) -> float:
         """Until when the path is considered busy: when frames last passed, or a little later (monotonic).
 
-        -inf if the value is not needed.
+        Only direct paths need this, to be closed when they are idle. Other monitors may return -inf.
         """
 
     def status(self) -> TransportStatus:

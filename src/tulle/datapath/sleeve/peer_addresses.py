@@ -1,5 +1,6 @@
-"""Tracks the UDP addresses at which the peer of a sleeve path may be reachable: those that it has announced,
-and those that its messages came from.
+"""Tracks the UDP addresses at which the peer of a sleeve path may be reachable.
+
+These are the addresses that the peer has announced, and the source addresses of its messages.
 """
 
 from collections.abc import Iterable
@@ -21,6 +22,7 @@ class PeerAddresses:
         self._announced = list(dict.fromkeys(announced))[:MAX_ANNOUNCED]
         self._sources: list[UdpAddress] = []
         self._locals: dict[UdpAddress, str] = {}
+        """By the peer's address, the address of ours that it sends to."""
 
     @property
     def known(self) -> bool:
@@ -45,7 +47,7 @@ class PeerAddresses:
             self._locals = known | {endpoint: local}
 
     def local_for(self, endpoint: UdpAddress) -> str:
-        """The address of this host that the other end last used from there; "" if unknown."""
+        """The address of this host to which the other end last sent from ``endpoint``; "" if unknown."""
         return self._locals.get(endpoint, "")
 
     def all(self) -> list[UdpAddress]:

@@ -20,7 +20,7 @@ assert _REQUEST.size == _REPLY.size
 
 
 class ProbeRequest(msgspec.Struct, frozen=True):
-    """A request. ``here``: the sender also sends its frames from this source address.
+    """A probe. ``here``: the sender's frames use the same two addresses as this probe.
 
     ``is_trial``: it tests an address that is not in use, so the receiver only replies.
     """
@@ -37,8 +37,8 @@ class ProbeRequest(msgspec.Struct, frozen=True):
 class ProbeReply(msgspec.Struct, frozen=True):
     """The reply to the request with this number, which came from the address ``seen``.
 
-    ``expected`` datagrams were sent by the requesting end since the path was opened, and ``received``
-    arrived.
+    The counters let the requester compute its packet loss: since the path was opened, it has sent
+    ``expected`` datagrams, of which ``received`` have arrived.
     """
 
     number: int

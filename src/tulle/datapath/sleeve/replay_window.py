@@ -11,11 +11,12 @@ REACH = (_WORDS - 1) * _WORD
 class ReplayWindow:
     """A bit for each of the last ``REACH`` numbers, in a fixed amount of memory.
 
+    The bits are a ring buffer of 64-bit words: ``number >> 6`` selects the word, and ``number & 63`` the bit.
     Numbers below ``first`` count as received.
     """
 
     def __init__(self, first: int = 0) -> None:
-        self._top_word = first >> 6
+        self._top_word = first >> 6  # the word of the highest number so far
         self._words = [_FULL] * _WORDS
         self._words[self._top_word % _WORDS] = (1 << (first & 63)) - 1
         self.next = first
@@ -31,8 +32,11 @@ class ReplayWindow:
         return not self._words[word % _WORDS] >> (number & 63) & 1
 
     def mark(self, number: int, count: int = 1) -> None:
-        """Mark a number as received. If it is the first of ``count`` datagrams that are processed as one
-        unit, the others only advance ``next``: a replay is recognized by the first number."""
+        """Mark a number as received.
+
+        It may be the first of ``count`` datagrams that are encrypted as one unit. The other numbers then only
+        advance ``next``, because a replay of the unit is recognized by its first number.
+        """
         word = number >> 6
         top = self._top_word
         if word > top:

@@ -1,4 +1,4 @@
-"""The control side of the sleeve: one path for each link, and each direct path.
+"""The control side of the sleeve: keeps one path for each link, and the direct paths to peers without a link.
 
 Each path has a monitor that probes it. This module only opens and closes the paths, and passes events on. A
 path carries frames once its peer has a short id.
@@ -62,7 +62,7 @@ class _Path(msgspec.Struct):
 class SleeveTransport:
     """The sleeve's ``transport.Transport``.
 
-    ``mtu`` is the overlay's; ``port`` is our UDP port, for messages.
+    ``mtu`` is the overlay's; ``port`` is our UDP port, for error messages.
     """
 
     name = "sleeve"
@@ -175,9 +175,11 @@ class SleeveTransport:
         candidates: Sequence[UdpAddress],
         now: Instant,
     ) -> PathId:
-        """Open a path to a peer without a link, which must do the same. ``DirectPathUp`` reports success.
+        """Open a path to a peer without a link. The peer must open the path too. ``DirectPathUp`` reports
+        success.
 
-        Both ends have the same indexes and keys. The end with the lower peer ID is the initiator.
+        ``format`` has the indexes and keys, which both ends have derived from one secret. ``candidates`` are
+        the addresses at which the peer may be. The end with the lower peer ID is the initiator.
         """
         setup = Setup(
             path=self._next_id(),
@@ -220,7 +222,7 @@ class SleeveTransport:
         return None if known is None else known.link
 
     def busy_until(self, path: PathId) -> float:
-        """When frames last passed on any path, or a few seconds later (monotonic)."""
+        """When frames last passed on this path, or a few seconds later (monotonic)."""
         return self._paths[path].monitor.busy_until()
 
     # What other ends see
@@ -244,7 +246,7 @@ class SleeveTransport:
             self._update(path)
 
     def counted(self, counts: Mapping[PathId, PathCounters], now: Instant) -> None:
-        """Set new packet counters; paths without any have had no traffic since the last call."""
+        """Set new packet counters. A path that ``counts`` lacks has had no traffic since the last call."""
         for path_id, count in counts.items():
             path = self._paths.get(path_id)
             if path is not None:
@@ -312,6 +314,8 @@ class SleeveTransport:
                 self._events.append(translated)
 
     def _translate(self, path: _Path, event: PathEvent) -> TransportEvent | None:
+        """Turn a monitor's event into an event about the link or the direct path; None if it has no such
+        form."""
         match event:
             case PathSilent():
                 return None if path.link is None else Silent(path.link)

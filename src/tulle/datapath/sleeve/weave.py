@@ -1,8 +1,11 @@
 """Tests a sleeve path to a Weave Net peer: whether it works, its MTU, and whether fragments pass.
 
-Both ends send heartbeats over UDP. Each confirms the first one over TCP, which proves that the direction to
-it works. Then each end sends test frames: one that is so large that it can only arrive in fragments, and
-others that must arrive whole. Test frames consist of zeros and differ only in their length.
+1. Both ends send heartbeats over UDP. When an end receives its first heartbeat, it confirms that over TCP, so
+   the sender knows that this direction works.
+2. Once both directions work, each end sends *test frames*, which the other end confirms over TCP too. They
+   consist of zeros, and differ only in their length.
+3. One test frame is so large that it can only arrive in fragments. The others must arrive whole, and measure
+   the MTU (``weave_mtu``).
 """
 
 from math import inf
@@ -26,20 +29,23 @@ PMTU_VERIFIED = 3
 HEARTBEAT_SIZE = 22
 FRAGMENTATION_TEST = 60001
 DISCOVERY = 60000
-"""A frame larger than any MTU; the kernel refuses it, and returns the path MTU that it knows."""
+"""The length of a frame that exceeds any MTU. Our kernel refuses to send it, and reports the path MTU that it
+knows, with which the search begins."""
 
 REVIEW = 300.0
 """Seconds until fragmentation and the kernel's path MTU are checked again."""
 
 FRAGMENTATION_RETRY = 1.0
 FRAGMENTATION_TRIES = 3
-"""The test fails if one fragment is lost, so it is repeated; Weave Net does not do this."""
+"""The fragmentation test fails if a single fragment is lost, so it is repeated; Weave Net does not do
+this."""
 
 REPLIES_PER_SECOND = 200
 """Limit for replies to tests. Without a password any host can send tests."""
 
 MIN_LOSS_SAMPLE = 400
-"""Datagrams needed for a loss rate, because the other end's kernel may have refused some of those counted."""
+"""Datagrams needed for a loss rate. The other end also numbers datagrams that its kernel then refuses to
+send, and these would distort a small sample."""
 
 _USUAL_SIZE = 1500 - UDP_OVERHEAD
 _IPV6_EXTRA = 20
@@ -71,13 +77,13 @@ class WeavePathMonitor:
         """When to stop waiting for the kernel to refuse ``DISCOVERY``, and keep the current MTU."""
         self._reply_budget = TokenBucket(REPLIES_PER_SECOND, REPLIES_PER_SECOND)
         self._counters = PathCounters(0, 0, 0, 0)
-        self._reported_target: UsePath | None = None
+        self._reported_target: UsePath | None = None  # the last ``UsePath`` command
         self._events: list[PathEvent] = []
 
     # The methods of ``PathMonitor``
 
     def start(self, now: Instant) -> None:
-        """The end that opened the connection sends first; the other end does not know its address before."""
+        """The end that opened the connection sends first; the other end learns the UDP address from that."""
         if self._endpoint is not None:
             self._next_heartbeat = now.mono
         self.tick(now)
@@ -114,12 +120,12 @@ class WeavePathMonitor:
         self.tick(now)
 
     def check_now(self, now: Instant) -> None:
-        """See ``PathMonitor``. Tests are confirmed immediately, unlike heartbeats."""
+        """Test the path with a test frame. The other end confirms each of those, but not each heartbeat."""
         self._mtu.check_now(now.mono)
         self.tick(now)
 
     def stand_by(self, standing_by: bool, now: Instant) -> None:
-        """See ``PathMonitor``. Weave Net's intervals do not change."""
+        """Ignored: Weave Net's protocol has fixed intervals."""
 
     def counted(self, count: PathCounters, now: Instant) -> None:
         self._counters = count
@@ -176,9 +182,9 @@ class WeavePathMonitor:
         first = self._heard_at is None or now - self._heard_at > SILENCE
         self._heard_at = now
         if source != self._endpoint:  # reply there; a new address is a new path, whose tests start again
-            moved, self._endpoint = self._endpoint is not None, source
+            has_moved, self._endpoint = self._endpoint is not None, source
             self._next_heartbeat = now
-            if moved and self._confirmed:
+            if has_moved and self._confirmed:
                 self._mtu = MtuSearch(overlay_mtu(_USUAL_SIZE, self._setup.encrypted))
                 self._restart_tests(now)
         if first:
@@ -241,7 +247,8 @@ class WeavePathMonitor:
             self._send(bytes(size + ETHERNET_HEADER))
 
     def _test_fragmentation(self, now: float) -> None:
-        """Send the test; after several without a reply, fragments do not pass."""
+        """Send the fragmentation test. After several unconfirmed tries, conclude that fragments do not
+        pass."""
         if self._fragment_tries == FRAGMENTATION_TRIES:
             self._fragments_pass = False
             self._fragment_tries = 0
@@ -252,7 +259,8 @@ class WeavePathMonitor:
         self._send(bytes(FRAGMENTATION_TEST), df=False)
 
     def _mtu_test_confirmed(self, mtu: int, now: float) -> None:
-        if mtu == DISCOVERY - ETHERNET_HEADER and not self._mtu.known:  # even that passed, as on a loopback
+        # On a loopback interface even ``DISCOVERY`` passes, so the kernel never reports a path MTU.
+        if mtu == DISCOVERY - ETHERNET_HEADER and not self._mtu.known:
             self._discovery_timeout_at = inf
             self._mtu.limit(mtu, now)
         self._mtu.passed(mtu, now)

@@ -1,6 +1,8 @@
-"""Fits frames to the MTU of a path in Weave Net's format.
+"""Decides how a sleeve path to a Weave Net peer handles a frame that may exceed its MTU.
 
-The rules follow Weave Net, with one addition: senders of IPv6 packets that are too big receive an ICMP error.
+Like a router, the sleeve sends the frame whole, fragments it, or returns an ICMP error to the sender. DF is
+the IP flag "don't fragment". The rules follow Weave Net, with one addition: senders of IPv6 packets that are
+too big receive an ICMP error.
 
 The constant offsets count from the start of the Ethernet frame, whose IP header begins at byte 14.
 """
@@ -25,7 +27,8 @@ _QUOTED_IPV6 = 1232
 
 
 class FittedFrame(NamedTuple):
-    """The result for a frame: send ``frames`` with or without DF, and return ``answer`` to the sender."""
+    """The result for a frame: send ``frames`` in datagrams with or without DF, and return the ICMP error
+    ``answer`` to the sender, if there is one."""
 
     frames: list[bytes]
     df: bool
@@ -33,11 +36,12 @@ class FittedFrame(NamedTuple):
 
 
 def fit(frame: bytes, mtu: int, fragments: bool, mac: bytes, tentative: bool = False) -> FittedFrame:
-    """How to send a frame by a path with this ``mtu``.
+    """How to send a frame over a path with this ``mtu``.
 
-    ``fragments``: the underlay can fragment larger datagrams. ``mac`` is the source address of ICMP errors:
-    a MAC address that lies behind this path. ``tentative``: the MTU may be larger, so no
-    sender is told of it yet, because it would remember the value for minutes.
+    - ``fragments``: the underlay can fragment larger datagrams.
+    - ``mac``: the source address of ICMP errors, a MAC address that lies behind this path.
+    - ``tentative``: the real MTU may be larger. No sender gets an ICMP error yet, because it would remember
+      the low MTU for minutes.
     """
     too_big = len(frame) > mtu + ETHERNET_HEADER
     if too_big and tentative:
@@ -58,7 +62,7 @@ def fit(frame: bytes, mtu: int, fragments: bool, mac: bytes, tentative: bool = F
 
 
 def fragmented(frame: bytes, mtu: int) -> list[bytes]:
-    """Split an IPv4 packet into fragments like a router; none if it is damaged."""
+    """Split an IPv4 packet into fragments like a router. The result is empty if the packet is damaged."""
     header_size = (frame[14] & 15) * 4
     start = ETHERNET_HEADER + header_size
     (total,) = struct.unpack_from(">H", frame, 16)
@@ -98,7 +102,8 @@ def _fragmentation_needed(frame: bytes, mtu: int, mac: bytes) -> bytes | None:
 
 
 def _packet_too_big(frame: bytes, mtu: int, mac: bytes) -> bytes | None:
-    """The same for IPv6 (RFC 4443, 3.2); None for multicast packets and invalid packets."""
+    """The ICMPv6 error for a packet that is too big (RFC 4443, 3.2); None for multicast packets and invalid
+    packets."""
     # Bytes 20, 38 and 54: next header, start of the destination, and ICMPv6 type (errors are below 128).
     if frame[0] & 1 or len(frame) < 54 or frame[38] == 0xFF or (frame[20] == _ICMPV6 and frame[54] < 128):
         return None

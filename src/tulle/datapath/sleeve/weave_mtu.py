@@ -1,9 +1,11 @@
-"""Finds the MTU of a path in Weave Net's format.
+"""Finds the MTU of a sleeve path to a Weave Net peer.
 
-The search begins with the path MTU that the kernel knows. The other end confirms each test packet that
-arrives. If one is not confirmed, its size is too large, and the middle between the sizes that passed and
-failed is tested next. Unlike in Weave Net the search never ends: the size in use is tested repeatedly, to
-detect a smaller MTU or a dead path. From time to time the kernel is asked again, and larger sizes are tested.
+The other end confirms each test packet that arrives. The first test has the path MTU that our kernel knows.
+If a test is not confirmed, its size is too large, and a binary search continues between the sizes that have
+passed and failed.
+
+Unlike in Weave Net, the tests never end. The size in use is tested repeatedly, to detect a smaller MTU or a
+dead path. From time to time the caller asks the kernel again (``limit``), and larger sizes are tested.
 """
 
 from math import inf
@@ -18,8 +20,8 @@ GIVE_UP = 2.55
 """Seconds after which a test without confirmation has failed: eight transmissions, as in Weave Net."""
 
 STEP_GIVE_UP = 0.3
-"""The same for a step of the search if the round-trip time is known, but at least eight round trips. Later
-confirmations still count."""
+"""Replaces ``GIVE_UP`` for a step of the binary search if the round-trip time is known, but a step gets at
+least eight round trips. A confirmation that arrives later still counts."""
 
 RETEST = 2.0
 """Seconds from a confirmed test to the next one of the same size."""
@@ -40,12 +42,12 @@ class MtuSearch:
         """Not even the smallest test is confirmed."""
         self._usual = usual
         self._kernel_mtu = 0
-        """0 until it is known."""
+        """The path MTU that the kernel has reported; 0 until it is known."""
         self._trust_kernel = False  # use ``_kernel_mtu`` although no test has confirmed it
         self._largest_passed, self._smallest_failed = MIN_MTU, 0
         self._candidate = self._transmissions = 0  # the size under test, and how often it was sent
-        self._first_sent = 0.0
-        self._due_at = inf
+        self._first_sent = 0.0  # the first transmission of the current test
+        self._due_at = inf  # the next transmission
 
     @property
     def known(self) -> bool:
@@ -133,7 +135,7 @@ class MtuSearch:
             self._test((self._largest_passed + self._smallest_failed) // 2, now)
 
     def _failed(self, now: float) -> None:
-        """The tested size does not pass."""
+        """The current test has timed out, so its size does not pass: choose the next test."""
         self._trust_kernel = False
         if self._candidate == MIN_MTU:
             self.dead = True

@@ -1,9 +1,9 @@
 """Encodes and decodes the packets of Weave Net's sleeve.
 
-A frame contains the IDs of the peers at its two ends, not of the relays between them. A datagram contains the
-peer ID of the neighbour that sent it, and one or more frames. With a password, the frames are encrypted
-together as a NaCl box, preceded by the number for its nonce. Datagrams with and without DF are numbered
-separately; the number's highest bit tells which it is.
+A datagram contains the peer ID of the neighbour that sent it, and one or more frames. Each frame is preceded
+by its length and by the peer IDs of its source and final destination, not of the relays between them. With a
+password, the frames are encrypted together as a NaCl box, preceded by the number for its nonce. Datagrams
+with and without DF are numbered separately; the number's highest bit is set for DF.
 
 *Sealed* means encrypted. DF is the IP flag "don't fragment".
 """
@@ -34,7 +34,7 @@ MAX_FRAMES = 100
 MAX_FRAME = 65535
 """Bytes of the longest frame that the format allows."""
 
-DF = 1 << 63
+DF = 1 << 63  # the bit in a datagram's number
 
 _NAME = 6  # bytes of a peer ID
 _NAMES = struct.Struct(">HIHIH")  # source and destination, each in two parts, and the frame's length
@@ -115,7 +115,11 @@ def sender_of(datagram: bytes) -> PeerName:
 
 @dataclass(slots=True)
 class PacketWriter:
-    """Makes the datagrams of one path. ``key`` None: not encrypted. ``next``: numbers without and with DF."""
+    """Makes the datagrams of one path.
+
+    ``key`` is None if they are not encrypted. ``dialler``: we opened the TCP connection. ``next`` has the
+    next number for datagrams without DF, and for datagrams with DF.
+    """
 
     me: PeerName
     key: bytes | None = field(repr=False)
