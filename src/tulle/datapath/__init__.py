@@ -2,8 +2,12 @@
 
 A ``transport`` carries frames to another host: ``vxlan`` (shown as "fastdp"), ``wireguard`` or ``sleeve``.
 The objects here only probe paths and report the result; ``tulle.host`` moves the containers' frames. The
-probes are in ``echo`` and ``heartbeat``, their frames in ``tap_frame`` and ``checksum``, their results in
-``path_quality``, and their timing in ``probe_schedule``, ``due_times`` and ``traffic_report``.
+transports share these modules:
+
+- ``echo`` and ``heartbeat`` are the probes, and ``tap_frame`` encodes their frames. ``checksum`` computes IP
+  checksums.
+- ``path_quality`` averages the results.
+- ``probe_schedule``, ``due_times`` and ``traffic_report`` decide when to probe.
 
 ``forwarding`` turns the mesh's routes into ``tables``, which the daemon writes into eBPF maps. ``multicast``
 prunes the broadcast trees, and ``relay_tables`` are for kernel relays. The kernel keeps forwarding without a

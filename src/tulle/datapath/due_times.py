@@ -4,7 +4,7 @@ import heapq
 import math
 
 _SLACK = 16
-"""Outdated heap entries that are tolerated, besides one for each key."""
+"""The heap is rebuilt if it has more than two entries for each key, plus this number."""
 
 
 class DueTimes[Key: int]:
@@ -16,7 +16,8 @@ class DueTimes[Key: int]:
     def __init__(self) -> None:
         self._due: dict[Key, float] = {}
         self._entries: list[tuple[float, Key]] = []
-        """A heap. Entries that differ from ``_due`` are outdated."""
+        """A heap of (deadline, key). An entry that differs from ``_due`` is outdated, and is skipped
+        later."""
 
     def __contains__(self, key: Key) -> bool:
         return key in self._due

@@ -1,8 +1,11 @@
 """Tests a tunnel to another host with echoes.
 
 The kernel at the other end returns an echo without its daemon. So a reply proves that the path works, in both
-directions and for this size of frame. A missing answer proves a failure only if this daemon was able to
-receive one: if it was suspended or had no CPU time, its deadlines pass although the path works.
+directions and for this size of frame. A missing reply proves a failure only if this daemon was able to
+receive it. If the daemon was suspended or had no CPU time, its deadlines pass although the path works.
+
+``Echo`` is the payload, and ``EchoMonitor`` decides when to probe and what the replies mean. The sleeve uses
+``EchoMonitor`` too, for probes that the other daemon answers.
 """
 
 import math
@@ -20,19 +23,22 @@ FIRST_RETRY, RETRY = 0.05, 0.5
 """The first and the longest pause between probes of a path that does not work; it doubles each time. It
 starts short, because the other end may learn of a new path a moment later."""
 QUICK_RETRY, QUICK_RETRIES = 0.1, 6
-"""Seconds between the probes of ``retry_quickly``, and their number. They match the echoes in ``watch``."""
+"""Seconds between the probes of ``retry_quickly``, and their number. They match the failure detector's echoes
+(``watch``)."""
 PROBES_PER_TIMEOUT = 6
-"""The rate of probes once a reply is missing: a lost path must be detected in less than two seconds."""
+"""Once a reply is missing, this many probes are sent in the time of one timeout: a lost path must be detected
+in less than two seconds."""
 LOST_AFTER = 4
 """Consecutive probes of full size without a reply, after which the path is lost."""
 BACK_AFTER = 2
 """Consecutive replies after which the path works again."""
 
 MAX_PROBE_INTERVAL = 30.0
-"""Seconds without a probe while the other end tests the path; the round-trip time should be recent."""
+"""The longest pause in seconds between our probes while the other end tests the path (``rest``). Our own
+probes keep the round-trip time up to date."""
 
 OVERLOADED = "the last answers came late: this host or the peer is overloaded"
-"""The reason for a path that does not work, if there were replies."""
+"""The reason that ``status`` gives for a path that does not work, if its last replies came late."""
 
 _MAX_DELAY = 0.25
 """Seconds by which ``due_probes`` may be called late before this daemon counts as delayed."""
@@ -74,18 +80,20 @@ class _Probe(msgspec.Struct):
     full: bool  # it has the full size
     sent: float
     expires_at: float
-    was_extended: bool = False
+    was_extended: bool = False  # see ``_extend_timeouts``
 
 
 class EchoMonitor:
     """Probes one path and decides by the replies whether it works. Times are monotonic seconds.
 
-    The caller calls ``due_probes`` at ``next_probe``, and ``answered`` for each reply. A path is:
+    The caller calls ``due_probes`` at ``next_probe``, and ``answered`` for each reply. A path has three
+    states:
 
-    1. down at first. It is probed with growing pauses, also with small frames to find out the reason.
-    2. ``healthy`` after ``BACK_AFTER`` consecutive replies, and then probed at the regular interval.
-    3. suspect, but still healthy, once a reply is overdue. It gets ``PROBES_PER_TIMEOUT`` probes per timeout.
-       One reply returns it to 2, and ``LOST_AFTER`` missing replies to 1.
+    1. *Down*, as it is at first. It is probed with growing pauses. Small probes accompany the full-size ones,
+       to find out whether the MTU is the cause.
+    2. ``healthy``, after ``BACK_AFTER`` consecutive replies. It is probed at the regular interval.
+    3. *Suspect*, but still healthy, once a reply is overdue. It gets ``PROBES_PER_TIMEOUT`` probes per
+       timeout. One reply returns it to state 2, and ``LOST_AFTER`` missing replies return it to state 1.
     """
 
     def __init__(self, now: float, schedule: ProbeSchedule | None = None) -> None:
@@ -111,7 +119,8 @@ class EchoMonitor:
         self._expired: dict[int, _Probe] = {}
         """Probes that have timed out in ``_waiting``. A late reply to one still counts."""
         self._outage_end = 0
-        """The last probe that was sent while the path did not work. An outage is not packet loss."""
+        """The last probe that was sent while the path was down. Probes up to this one do not count in the
+        loss rate, because an outage is not packet loss."""
         self._last_answered = 0
         """The last probe of full size that was answered. Missing replies to earlier probes count as packet
         loss, but not as a failure of the path."""
@@ -123,10 +132,11 @@ class EchoMonitor:
         self.next_probe = self._next_regular = at
 
     def due_probes(self, now: float) -> list[tuple[int, bool]]:
-        """Evaluate replies when ``next_probe`` has come. Returns probes to send as (sequence, full size).
+        """If ``next_probe`` has come, count the overdue probes as lost, and return the probes to send.
 
-        Only the probes of full size decide about the path. The caller may send one smaller if it knows that
-        the size is no obstacle.
+        Each is a pair of its sequence number, and whether it has full size. Only full-size probes decide
+        whether the path works. The caller may send such a probe as a small frame if it knows that the MTU
+        suffices.
         """
         if now + TIMER_SLACK < self.next_probe:
             return []
@@ -179,7 +189,7 @@ class EchoMonitor:
         self._loss.confirm(was_counted_lost=was_counted_lost)
 
     def asked_again(self, sequence: int, now: float) -> None:
-        """A probe was repeated: its time limit starts again."""
+        """The caller has sent this probe once more, so its timeout starts again."""
         probe = self._waiting.get(sequence)
         if probe is not None:
             probe.sent, probe.expires_at = now, now + self.timeout()
@@ -192,7 +202,8 @@ class EchoMonitor:
         self._interval = seconds
 
     def rest(self, now: float) -> None:
-        """A probe from the other end shows that the path works. Skip ours until its next one is overdue."""
+        """A probe from the other end shows that the path works. Skip our probes until its next one is
+        overdue."""
         if self.healthy and not self.is_suspect and now < self._probed_at + MAX_PROBE_INTERVAL:
             self._next_regular = now + self._interval + _SLACK
             self.next_probe = self._next_check()
@@ -204,18 +215,19 @@ class EchoMonitor:
             self.next_probe = min(self.next_probe, now)
 
     def drop_extra_timeout(self) -> None:
-        """Overload does not explain the missing replies: give even the open probes only the usual time."""
+        """Remove ``extra_timeout``, even from the open probes, because overload does not explain the
+        silence."""
         self.extra_timeout = 0.0
         for probe in self._waiting.values():
             probe.expires_at = min(probe.expires_at, probe.sent + self.timeout())
 
     def retry_now(self, now: float) -> None:
-        """A path that does not work may have recovered."""
+        """If the path is down, probe it soon, because something suggests that it has recovered."""
         if not self.healthy:
             self.next_probe = min(self.next_probe, max(now, self._probed_at + RETRY))
 
     def retry_quickly(self, now: float) -> None:
-        """The path was just lost. If that was a short interruption, find its end within one round trip."""
+        """Probe a path that was just lost in quick succession, to notice the end of a short interruption."""
         self._quick_retries = QUICK_RETRIES
         self.next_probe = min(self.next_probe, now + QUICK_RETRY)
 
@@ -230,7 +242,7 @@ class EchoMonitor:
 
     @property
     def replies_late(self) -> bool:
-        """Whether replies arrived much later than usual, a short time ago."""
+        """Whether a recent reply arrived much later than usual, which indicates an overloaded host."""
         return self._times.are_late
 
     @property

@@ -3,10 +3,14 @@
 The tables have a hop for each host, and a tree for each source of broadcasts: the parent from which this host
 accepts them, and the children to which it copies them.
 
-Hosts whose daemon is down (``outages``) are added to the trees as leaves. Their kernels still use old tables.
-So a broadcast must reach such a host from the neighbour from which its kernel accepts it: the source itself
-if they were connected, otherwise the first neighbour that a search from the source finds. All hosts compute
-the same result, so exactly one of them sends it.
+A *live* host is reachable in the mesh. An ``Outage`` is a host whose daemon is down, but whose kernel may
+still forward. It stays in the tables, and becomes a leaf in the trees. An outage has a ``direct`` hop if the
+host was our neighbour. It has no ``name`` (peer ID) if we know it only from our previous daemon's tables.
+
+The kernel of such a host still uses its old tables, and accepts each source's broadcasts from only one
+neighbour. That is the source itself if the two were connected, and otherwise the first neighbour that a
+search from the source finds. All hosts compute the same neighbour, so exactly one of them sends each
+broadcast.
 
 For each new ``MeshView``, ``Forwarding._compute`` does this:
 
@@ -14,10 +18,7 @@ For each new ``MeshView``, ``Forwarding._compute`` does this:
    peer that is back is removed.
 2. Kernel hops that work although their link is closed are added to the view.
 3. ``build`` computes the tables from the view and the outages.
-4. A tree whose parent has changed gets ``PARENT_DELAY``.
-
-A *live* host is reachable in the mesh. An ``Outage`` is a host without a daemon. It has no ``name`` if only
-the previous daemon's tables list it, and a ``direct`` hop if it was our neighbour.
+4. If a tree's parent has changed, the new parent is accepted only after ``PARENT_DELAY``.
 """
 
 import math
@@ -36,9 +37,9 @@ from tulle.mesh.topology.broadcast_trees import BroadcastTrees, TreePosition
 NO_TABLES = Tables()
 
 PARENT_DELAY = 0.3
-"""Seconds before a new parent is accepted. A frame may have come from the old parent while its slower copy
-from the new parent is in flight. That takes milliseconds, or more if a daemon that forwards it is very busy.
-"""
+"""Seconds before a new parent is accepted. This prevents duplicates: a frame may have come from the old
+parent while its slower copy from the new parent is still in flight. The copy takes milliseconds, or more if a
+daemon that forwards it is very busy."""
 
 Connections = Mapping[PeerName, frozenset[PeerName]]
 """The neighbours of each peer."""
@@ -76,14 +77,15 @@ class MeshView:
     recent: Mapping[PeerName, Hop] = field(default_factory=dict)
     """Former neighbours, which keep their routes and trees for a moment."""
     direct_paths: Mapping[PeerName, Hop] = field(default_factory=dict)
-    """Peers without a link. Only for frames to the peer itself, not for broadcasts."""
+    """Hops to peers without a link. They carry only frames to the peer itself, and no broadcasts."""
     relays: Mapping[PeerName, Hop] = field(default_factory=dict)
-    """Sleeve hops that replace ``hops`` for frames that the neighbour only forwards, and must not read.
-    WireGuard encrypts only as far as the relay, the sleeve as far as the destination."""
+    """By neighbour, the sleeve hop for frames that this neighbour only forwards, and must not read. It
+    replaces the entry in ``hops``: WireGuard would encrypt only as far as the relay, but the sleeve encrypts
+    end to end."""
     former_members: frozenset[PeerName] = frozenset()
     """Revoked and removed hosts, for which no outage is recorded."""
     is_complete: bool = True
-    """All peers that others list have described themselves."""
+    """Whether the description of every peer in the topology has arrived."""
 
     def hop_for(self, peer: PeerName, via: PeerName) -> Hop | None:
         """The hop for frames to this peer, if the mesh's route goes over the neighbour ``via``."""
@@ -107,10 +109,11 @@ class _LastView:
 
 
 class Forwarding:
-    """``adopted``: the tables of an earlier daemon.
+    """Keeps the current ``tables``, and what must outlast a change of the mesh: outages and working hops.
 
-    Only ``allowed`` addresses may get unencrypted frames. For the first ``keep_cleartext`` seconds, the
-    addresses in the adopted tables may, too.
+    ``adopted``: the tables that an earlier daemon has left in the kernel. ``allowed`` tells whether an
+    address may get unencrypted frames. For the first ``keep_cleartext`` seconds, the unencrypted tunnels in
+    the adopted tables stay even if their addresses are not allowed.
     """
 
     def __init__(
@@ -150,13 +153,14 @@ class Forwarding:
             {short_id: name for name, short_id in view.short_ids.items()}, reachable
         )
         # A peer may only seem to be back because of old reports, and vanish again: keep its address.
-        known = {**returned, **self._last.direct}
+        known = {**returned, **self._last.direct}  # ``returned`` has the direct hops of the removed outages
         direct = {name: hop for name, hop in known.items() if name in reachable}
         self._last = _LastView(reachable, view.short_ids, view.connections, {**direct, **view.direct})
         if len(reachable) > 1 and view.is_complete:
             self.outages.remove_unnamed_distant()  # adopted routes over relays, which could loop now
         for name, hop in returned.items():  # keep the hops that were in use and worked until now
-            if hop in answering and hop == self.tables.routes.get(view.short_ids.get(name, ShortId(-1))):
+            hop_in_use = self.tables.routes.get(view.short_ids.get(name, ShortId(-1)))
+            if hop in answering and hop == hop_in_use:
                 self._awaiting_link.put(name, hop, now.mono)
         tables = build(self._with_kept_hops(view), self.without_daemon(), self.tables)
         self.tables = _delay_parents(tables, self._last_trees, now.mono)
@@ -165,8 +169,9 @@ class Forwarding:
     def _with_kept_hops(self, view: MeshView) -> MeshView:
         """The view with the kernel hops that still work although their link is closed.
 
-        The mesh's route over relays would be slower, and could lose packets. That route may even be stale,
-        if a hung relay has not reported that the host's daemon has exited.
+        Without a link, the mesh routes to such a host over relays, which is slower and could lose packets.
+        That route may even be stale: the host's daemon may have exited, and a hung relay has not reported
+        that.
         """
 
         def is_useful(name: PeerName, hop: Hop) -> bool:
@@ -193,7 +198,10 @@ class Forwarding:
         return self._invalidate_if(self.outages.forget(peer, ip))
 
     def expire(self, now: Instant) -> bool:
-        """Forget outages that are over. Returns whether to call ``update``."""
+        """Forget outages and kept hops whose time is over. Returns whether to call ``update``.
+
+        This also closes the unencrypted tunnels when the time of ``keep_cleartext`` ends.
+        """
         cleartext_ends = now.mono >= self._cleartext_until
         if cleartext_ends:
             self._cleartext_until = math.inf
@@ -216,7 +224,8 @@ class Forwarding:
         return tuple(self.outages.known.values())
 
     def watched(self) -> dict[ShortId, bool]:
-        """The hosts that must get echoes: short id, and whether over relays."""
+        """The hosts that must get echoes, by short id. The value is True if the echoes must go over
+        relays."""
         return {host.short_id: host.direct is None for host in self.without_daemon()}
 
     def _record_outages(self, view: MeshView, reachable: frozenset[PeerName], now: float) -> None:
@@ -226,7 +235,7 @@ class Forwarding:
             short_id = last.short_ids.get(name)
             if short_id is None:
                 continue
-            # What it announced just before it left is only in the new view.
+            # Prefer the new view: only that has the connections that the peer announced just before it left.
             announced = view.connections.get(name, last.connections.get(name, frozenset()))
             connections = announced | self.outages.still_connected(name)
             # If our daemon hung, the peer has closed our link, and gossip may report that before we notice.
@@ -248,8 +257,10 @@ class Forwarding:
 
 
 def _delay_parents(tables: Tables, before: Mapping[ShortId, Tree], now: float) -> Tables:
-    """The tables with the time from which each parent is accepted. The time is delayed only if the parent
-    differs from ``before``."""
+    """The tables with ``valid_from`` set in each tree: the time from which its parent is accepted.
+
+    That is ``PARENT_DELAY`` from now if the parent is another neighbour than in ``before``.
+    """
     trees = {}
     for source, tree in tables.trees.items():
         last = before.get(source, tree)
@@ -277,10 +288,11 @@ class _Builder:
         self._without_daemon = {host.name: host for host in outages if host.name is not None}
         self._before = before
         self._live = {*view.routes.unicast, view.me}
+        # The short id of each live host.
         self._ids = {name: short_id for name, short_id in view.short_ids.items() if name in self._live}
         self._hops_to_live_hosts = {*view.hops.values(), *view.relays.values()}
         self._leaves = self._find_leaves()
-        self._tree_by_position: dict[TreePosition, Tree | None] = {}
+        self._tree_by_position: dict[TreePosition, Tree | None] = {}  # the cache of ``_plain_tree``
 
     def tables(self) -> Tables:
         trees = {
@@ -298,14 +310,17 @@ class _Builder:
         view = self._view
         outages = {host.short_id: self._direct_to(host) for host in self._outages}
         hops = {short_id: hop for short_id, hop in outages.items() if hop is not None}
-        # Recent neighbours, too: the next daemon would otherwise think that they were reached over relays.
+        # Include recent neighbours. A daemon that adopts these tables would otherwise take them for relayed.
         for name, hop in {**view.recent, **view.direct}.items():
             if name in view.short_ids:
                 hops[view.short_ids[name]] = hop
         return hops
 
     def _direct_to(self, host: Outage) -> Hop | None:
-        """A direct path in the kernel is tested through this hop, even while the other daemon is away."""
+        """The kernel tunnel to a host without a daemon: the view's if it has one, otherwise the outage's.
+
+        The view has one for a direct path in the kernel, which is probed even while the other daemon is away.
+        """
         return host.direct if host.name is None else self._view.direct.get(host.name, host.direct)
 
     def _routes(self) -> dict[ShortId, Hop]:
@@ -322,6 +337,7 @@ class _Builder:
         return routes
 
     def _route_without_daemon(self, host: Outage) -> Hop | None:
+        """The next hop to a host without a daemon; None if frames to it must be dropped."""
         if host.name is None:
             return host.route
         if host.name in self._view.direct_paths:
@@ -342,14 +358,15 @@ class _Builder:
         return self._view.hops.get(via, last) if via is not None else last
 
     def _relay_to(self, host: Outage) -> Outage:
-        """The host to which frames for this host without a daemon must be delivered first.
+        """The first host without a daemon on the route to ``host``: usually ``host`` itself.
 
-        That is the host itself if it was connected to a live host. Otherwise it is one of its neighbours that
-        has no daemon either, but was connected to a live host: that neighbour's kernel still forwards frames.
-        Longer chains are not used, because frames could loop. A relay that was our own neighbour is
-        preferred: a live host on the path to another relay may have started since, and not know of it.
+        If ``host`` had no live neighbour, the result is a relay: one of its neighbours that has no daemon
+        either, but had a live neighbour. That relay's kernel still forwards frames. Longer chains are not
+        used, because frames could loop.
 
-        With WireGuard no relay is used, because it could read the frames.
+        A relay that was our own neighbour is preferred. The path to any other relay passes live hosts, which
+        may have started since the outage, and not know of it. With WireGuard no relay is used, because it
+        could read the frames.
         """
         if host.neighbours & self._live or self._view.relays:  # only WireGuard needs ``view.relays``
             return host
@@ -376,7 +393,10 @@ class _Builder:
         return Tree(tree.parent, _distinct([*tree.children, *leaves], tree.parent))
 
     def _plain_tree(self, parent: PeerName | None, children: tuple[PeerName, ...]) -> Tree | None:
-        """The tree of all sources for which we have this position. There are few positions."""
+        """The tree for this position, without leaves; None if we have no hop to the parent.
+
+        Many sources share one position, and so share the result.
+        """
         view = self._view
         if parent is not None and parent not in view.hops:
             return None
@@ -388,7 +408,8 @@ class _Builder:
         return [(ids[child], hops[child]) for child in children if child in ids and child in hops]
 
     def _find_leaves(self) -> dict[PeerName, list[tuple[ShortId, Hop]]]:
-        """By source: hosts without a daemon and former neighbours to which we send its broadcasts."""
+        """By source, the further children that get its broadcasts from us: hosts without a daemon, and recent
+        neighbours."""
         leaves = self._recent_neighbours_as_leaves()
         for host in self._outages:
             if host.direct is not None:
@@ -397,6 +418,7 @@ class _Builder:
         return leaves
 
     def _recent_neighbours_as_leaves(self) -> dict[PeerName, list[tuple[ShortId, Hop]]]:
+        """By source, the recent neighbours that were our children in its previous tree."""
         recent = {self._ids[name] for name in self._view.recent if name in self._ids}
         if not recent:
             return {}
@@ -412,12 +434,15 @@ class _Builder:
         if host.name is None:  # ``fed``: the sources whose broadcasts the previous daemon's tables sent it
             ids = {**self._ids, me: self._before.self_id}  # its kernel knows our previous short id
             return [source for source, short_id in ids.items() if short_id in host.fed]
+        # Each of the host's neighbours sends its own broadcasts itself, and that includes this host.
         sources = self._broadcast_trees.sources_for_leaf(host.neighbours) - host.neighbours
         return sources | (host.neighbours & {me})
 
     def _tree_without_daemon(self, host: Outage) -> Tree | None:
-        """Our position in the tree of a source without a daemon: the old position if no live host reaches
-        it."""
+        """Our position in the tree of a source without a daemon.
+
+        The old tree is kept if the source has no peer ID, or if no live host reaches it.
+        """
         view, relay = self._view, self._relay_to(host)
         if host.name is None or relay.neighbours.isdisjoint(self._live):
             return host.tree
@@ -433,8 +458,10 @@ class _Builder:
         return Tree(parent_hop.id, _distinct([*self._hops_to(position.children), *leaves], parent_hop.id))
 
     def _forwards_between(self, source: Outage, leaf: Outage) -> bool:
-        """Whether we send broadcasts between these hosts without daemons. Connected hosts do so
-        themselves."""
+        """Whether we must deliver the broadcasts of ``source`` to ``leaf``. Neither has a daemon.
+
+        If the two were connected, their kernels need no help.
+        """
         if leaf is source or leaf.name is None or source.name in leaf.neighbours:
             return False
         return self._broadcast_trees.nearest(source.neighbours, leaf.neighbours) == self._view.me
@@ -445,7 +472,7 @@ def _uses_wireguard(hop: Hop | None) -> bool:
 
 
 def _distinct(children: list[tuple[ShortId, Hop]], parent: HopId | None) -> tuple[tuple[ShortId, Hop], ...]:
-    """One copy for each neighbour but the parent, up to the maximum of the kernel's tables."""
+    """These children without repetitions and without the parent, up to the limit of the kernel's tables."""
     by_id: dict[HopId, tuple[ShortId, Hop]] = {}
     for child in children:
         if child[1].id != parent:

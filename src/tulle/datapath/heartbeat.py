@@ -1,7 +1,7 @@
-"""Weave Net's heartbeats on its fast data path.
+"""The heartbeats with which Weave Net tests its kernel VXLAN transport ("fastdp").
 
-Each end sends them, and acknowledges the first one from the other end. This proves that full-size frames
-arrive, for each direction separately.
+Each end sends full-size heartbeats through the tunnel, and acknowledges the other end's first heartbeat over
+the TCP connection. This proves for each direction separately that full-size frames arrive.
 """
 
 import struct
@@ -39,7 +39,7 @@ class Heartbeats:
         """Our heartbeats arrive at the other end."""
         self.heard: float | None = None
         """When the last heartbeat arrived here."""
-        self._valid_since = now  # the start, then the acknowledgement: silence counts from no earlier
+        self._valid_since = now  # the start, later the acknowledgement; silence before it is ignored
 
     def send(self, now: float) -> bool:
         """Whether to send a heartbeat now. If so, the next one is scheduled."""
@@ -49,7 +49,7 @@ class Heartbeats:
         return True
 
     def acknowledge(self, now: float) -> None:
-        """The other end has received ours."""
+        """The other end reports that our heartbeats arrive."""
         if not self.acknowledged:
             self.acknowledged = True
             self._valid_since = now

@@ -1,8 +1,13 @@
 """Keeps forwarding frames to hosts whose daemon is down, because their kernels still serve their containers.
 
 An entry keeps the host's last route and broadcast tree, so its containers stay reachable while the daemon
-restarts. It expires ``SILENCE`` (60 s) after the last echo reply from the host's kernel. If no connection to
-the host is expected any more, it expires despite the replies, after ``RESTART`` (10 s, enough for a restart).
+restarts. It expires ``SILENCE`` (60 s) after the last echo reply from the host's kernel. If the mesh expects
+no connection to the host any more, for example after a failed handshake, the entry expires after ``RESTART``
+(10 s) despite the replies. That is enough time for a restart.
+
+Entries come from three sources: a peer becomes unreachable, another host reports an outage, or this daemon
+starts and finds the host in the previous daemon's tables. Those tables have only short ids, so such an entry
+has no ``name``.
 """
 
 import math
@@ -30,19 +35,20 @@ class Outage(msgspec.Struct):
     """When its kernel last answered an echo if ``answers`` is set, and otherwise when the wait began."""
     neighbours: frozenset[PeerName] = frozenset()
     direct: Hop | None = None
-    """The hop to its own address, if this host was its neighbour."""
+    """The tunnel straight to that host, if we were its neighbour."""
     route: Hop | None = None
     tree: Tree | None = None
     fed: frozenset[ShortId] = frozenset()
-    """For a host without a ``name``: the sources whose broadcasts the earlier tables sent to it."""
+    """For a host without a ``name``: the sources whose broadcasts we forwarded to it, by the earlier
+    tables."""
     answers: bool = False
     """Whether its kernel has answered an echo."""
     reported: bool = False
-    """The other hosts were told that it answers."""
+    """Whether we have told the other hosts that its kernel answers."""
     address: Address | None = None
     """Where other hosts have reached its daemon, if they have told us."""
     unexpected: float = math.inf
-    """Since when it has replied although no connection to it is expected."""
+    """Since when its kernel has replied although the mesh expects no connection to it; otherwise infinity."""
 
     @property
     def expiry(self) -> float:
@@ -77,7 +83,7 @@ class Outages:
             for short_id in ids
         }
         self._given_up: set[PeerName] = set()
-        """Hosts that were removed or are not expected back: others may still report them."""
+        """Hosts that were removed or are not expected back. Other hosts' reports about them are ignored."""
 
     def add(self, host: Outage) -> None:
         """A host has left the mesh."""
@@ -91,10 +97,11 @@ class Outages:
         )
 
     def is_new(self, host: Outage) -> bool:
-        """Whether nothing useful is known of ``host``, which another host reports.
+        """Whether an outage that another host has reported should be stored.
 
-        For a direct neighbour, an entry from an earlier daemon's tables is better than a report: it shows
-        what that neighbour's kernel expects.
+        It is not stored if its short id already has an entry with a peer ID, or if we have given the host up.
+        It also does not replace an entry for a neighbour from an earlier daemon's tables, which shows what
+        that neighbour's kernel expects.
         """
         known = self.known.get(host.short_id)
         useful = known is not None and (known.name is not None or known.direct is not None)
@@ -110,10 +117,10 @@ class Outages:
     def answered(
         self, short_id: ShortId, now: float, expects: Callable[[str], bool] = lambda _: True
     ) -> Outage | None:
-        """The kernel of a peer has replied. Returns the host if it has no daemon.
+        """Record an echo reply from a peer's kernel. Returns its outage; None if it has none.
 
-        ``expects`` returns whether a connection with the host at an IP address is expected. If not, the
-        kernels alone would answer each other for ever.
+        ``expects`` tells whether the mesh still expects a connection with the host at an IP address. If not,
+        the outage expires soon. Otherwise the kernel's replies would keep it for ever.
         """
         host = self.known.get(short_id)
         if host is None:
@@ -129,7 +136,10 @@ class Outages:
         return {host.direct for host in recent if host.direct and host.answers}
 
     def forget(self, name: PeerName, ip: str | None) -> bool:
-        """A user removed this host. ``ip``, its last address if known, identifies hosts without peer IDs."""
+        """A user has removed this host. Returns whether it had an outage.
+
+        ``ip`` is its last address, if known. It identifies an outage that has no peer ID.
+        """
         self._give_up(name)
         return bool(self._remove(lambda host: _matches(host, name, ip)))
 
@@ -138,9 +148,10 @@ class Outages:
         self._remove(lambda host: any(hop and not hop.may_pass(allowed) for hop in (host.direct, host.route)))
 
     def allow_for_stall(self, silent: Container[ShortId], now: float) -> None:
-        """Give hosts more time to reply if this daemon was not running: the kernel may be using their paths.
+        """Restart the wait for hosts that would expire only because this daemon was stalled, and sent no
+        echoes.
 
-        ``silent`` are the hosts that have missed echoes.
+        The kernel may still be using their paths. ``silent`` are the hosts that have really missed echoes.
         """
         for short_id, host in self.known.items():
             overdue = now - (host.heard + SILENCE)
@@ -162,7 +173,8 @@ class Outages:
     ) -> dict[PeerName, Hop]:
         """Forget hosts that are back, and hosts whose short id belongs to another peer now.
 
-        Returns the direct hops to these hosts.
+        ``owners`` has the current owner of each short id. Returns the direct hops of the forgotten outages,
+        by peer ID.
         """
         self._given_up -= reachable
         over = self._remove(lambda host: _is_back_or_replaced(host, owners.get(host.short_id), reachable))
@@ -171,8 +183,8 @@ class Outages:
     def remove_unnamed_distant(self) -> None:
         """Forget hosts without peer IDs that were reached over relays.
 
-        The relays have new tables now, and with an old route through them frames might loop. Other hosts
-        report the hosts that are still reached.
+        The relays have new tables by now, so frames on our old route through them might loop. If such a host
+        is still reachable, another host reports its outage to us.
         """
         self._remove(lambda host: host.name is None and host.direct is None)
 

@@ -1,6 +1,7 @@
 """Moving averages of a path's round-trip time and packet loss, from the replies to its probes.
 
-The averages age by time, not by replies, or an idle path would remember an overload for half an hour.
+Old samples lose weight with time, not with the number of replies. An idle path is rarely probed, and would
+otherwise remember an overload for half an hour.
 """
 
 from tulle.datapath.probe_schedule import INTERVAL
@@ -20,10 +21,14 @@ class ReplyTimes:
 
     def __init__(self) -> None:
         self.average: float | None = None
-        self._slowest = 0.0
+        self._slowest = 0.0  # the slowest recent reply time, which decays
 
     def add(self, seconds: float, age: float, *, is_exact: bool) -> None:
-        """``is_exact``: this daemon was on time, so the delay is the path's."""
+        """Add a reply that took ``seconds``.
+
+        ``is_exact``: this daemon was on time, so the path has caused the delay. Only then does the average
+        change.
+        """
         if is_exact:
             before = seconds if self.average is None else self.average
             self.average = before + (seconds - before) * _weight(age, _RTT_SAMPLES)
@@ -31,12 +36,16 @@ class ReplyTimes:
 
     @property
     def are_late(self) -> bool:
+        """Whether a recent reply took longer than ``LATE``, and more than twice the average."""
         return self._slowest > max(LATE, 2 * (self.average or 0))
 
     @property
     def timeout(self) -> float:
-        """Follows the slowest recent reply. An overloaded host repeatedly replies late, and its paths would
-        be lost and found each time, which is more work for all hosts."""
+        """Seconds that a reply may take.
+
+        The value follows the slowest recent reply, because an overloaded host replies late again and again.
+        Its paths would otherwise fail and recover each time, which is more work for all hosts.
+        """
         expected = 0.0 if self.average is None else max(3 * self.average, 2 * self._slowest)
         return min(max(_MIN_TIMEOUT, expected), _MAX_TIMEOUT)
 
@@ -58,13 +67,16 @@ class LossRate:
         self._rate += (lost - self._rate) * _weight(age, _LOSS_SAMPLES)
 
     def confirm(self, *, was_counted_lost: bool) -> None:
-        """A reply has arrived, so the earlier losses were no outage. A late reply takes its loss back."""
+        """A reply has arrived, so the losses before it were real packet loss, and not an outage.
+
+        ``was_counted_lost``: the reply is late, and its probe was already counted as lost. That is undone.
+        """
         if was_counted_lost:
             self._rate = max(0.0, self._rate - 1 / _LOSS_SAMPLES)
         self._rate_at_last_reply = self._rate
 
     def forget_outage(self) -> None:
-        """The probes since the last reply met an outage, which is not packet loss."""
+        """The path has failed. Undo the losses since the last reply, because an outage is not packet loss."""
         self._rate = self._rate_at_last_reply
 
 

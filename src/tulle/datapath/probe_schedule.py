@@ -13,14 +13,16 @@ from tulle.mesh.token_bucket import TokenBucket
 INTERVAL = 1.0
 """Seconds between probes of a path that is in use or monitored."""
 IDLE_INTERVAL = 20.0
-"""The same for other paths. Stateful firewalls keep a UDP flow for 30 s or longer."""
+"""Seconds between probes of all other paths, which are *idle*. Stateful firewalls keep a UDP flow for 30 s or
+longer."""
 NAT_INTERVAL = 5.0
-"""The same through NAT, where a lost mapping cannot be opened again from outside."""
+"""Seconds between probes of an idle path through NAT, where a lost mapping cannot be opened again from
+outside."""
 LONG_FAILURE = 60.0
 """Seconds after which a failed path is unlikely to recover soon."""
 
-RETRIES_PER_SECOND = 12.0
-_BURST_SECONDS = 3.0
+RETRIES_PER_SECOND = 12.0  # the rate of each budget, for all paths together
+_BURST_SECONDS = 3.0  # an unused budget accumulates for this long
 
 
 class ProbeSchedule:
@@ -29,7 +31,8 @@ class ProbeSchedule:
     def __init__(self, host: PeerName | None = None) -> None:
         self._phase = (host or 0) * 617 % 1000 / 1000 * INTERVAL
         """The offset of this host's rounds, scattered by peer ID, so that hosts do not probe in step."""
-        self._last_reserved = -math.inf
+        self._last_reserved = -math.inf  # the last time slot that ``reserve_retry`` has given out
+        # The budget of ``take_retry``.
         self._extra_probes = TokenBucket(_BURST_SECONDS * RETRIES_PER_SECOND, RETRIES_PER_SECOND)
         self.load = Load()
         """How overloaded this host is, so that it does not blame peers for its own delays. The node replaces

@@ -1,8 +1,11 @@
-"""What a kernel needs to send WireGuard's messages through a relay, or to be that relay.
+"""The tables that a kernel needs to send WireGuard's messages through a kernel relay, or to be that relay.
 
-A relay gives each of its clients a slot number. Two of WireGuard's reserved bytes carry the slots of sender
-and receiver, so the relay keeps nothing per pair. WireGuard itself tells peers apart only by their endpoints.
-So each relayed peer gets an alias port at the relay's address, which never appears on the wire.
+The hosts that use a relay are its *clients*, and the relay gives each of them a *slot* number. A sender
+writes its own slot and the receiver's slot into two reserved bytes of WireGuard's header. So the relay needs
+one entry for each client, and none for each pair of clients.
+
+WireGuard itself tells peers apart only by their endpoints, but all peers behind one relay have the relay's
+address. So each of them gets its own *alias port* at that address. The alias port never appears on the wire.
 """
 
 import msgspec
@@ -37,8 +40,8 @@ class RelayedPath(msgspec.Struct, frozen=True, order=True, array_like=True):
 
 
 class RelayClient(msgspec.Struct, frozen=True, order=True, array_like=True):
-    """This host relays for ``peer``, whose endpoint is ``ip`` and ``port``, and which sends to
-    ``local_ip``."""
+    """This host is a relay for ``peer``. The peer's endpoint is ``ip`` and ``port``, and it sends to our
+    address ``local_ip``."""
 
     peer: PeerName
     slot: int
@@ -48,7 +51,8 @@ class RelayClient(msgspec.Struct, frozen=True, order=True, array_like=True):
 
 
 class RelayTables(msgspec.Struct, frozen=True):
-    """Both roles of one host."""
+    """Both roles of one host: the ``paths`` that it uses as a client, and the ``clients`` that it relays
+    for."""
 
     paths: frozenset[RelayedPath] = frozenset()
     clients: frozenset[RelayClient] = frozenset()

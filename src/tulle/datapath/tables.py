@@ -1,5 +1,6 @@
-"""The forwarding tables that the daemon writes into the kernel, as values, and the difference between two of
-them.
+"""The forwarding tables that the daemon writes into the kernel, as immutable values.
+
+``forwarding`` computes the ``Tables``, and ``diff`` gives the ``Change`` that updates the kernel.
 
 All keys are short ids. Addresses are text, as in the mesh.
 
@@ -29,14 +30,16 @@ class TransportKind(IntEnum):
 
 
 BY_ROUTE = "0.0.0.0"
-"""The local address of a hop for which the kernel's routing table chooses it."""
+"""As a hop's ``local_ip``: the kernel's routing table chooses the source address."""
 
 _IPV6_NEIGHBOURS = 0x2000
 
 
 def stand_in(peer: ShortId) -> str:
-    """What the kernel's tables have in place of the IPv6 address of this neighbour. No host has such an
-    address (0.0.32.0/20)."""
+    """The IPv4 placeholder that the kernel's tables have instead of the IPv6 address of this neighbour.
+
+    It is made from the short id, and lies in 0.0.32.0/20, where no host has an address.
+    """
     return str(IPv4Address(_IPV6_NEIGHBOURS | peer))
 
 
@@ -65,7 +68,8 @@ class Hop(msgspec.Struct, frozen=True):
         return self.peer
 
     def may_pass(self, allowed: Callable[[str], bool]) -> bool:
-        """Whether frames are encrypted on this hop, or its address is ``allowed``."""
+        """Whether this hop sends no forbidden cleartext: it is a sleeve hop, or its address is
+        ``allowed``."""
         return self.transport is not TransportKind.VXLAN or allowed(self.remote_ip)
 
 
@@ -79,7 +83,7 @@ class Tree:
 
     Frames of the source are accepted only from ``parent`` (None: from no neighbour, as in our own tree) and
     copied to ``children``. Until ``valid_from``, on the monotonic clock, they are accepted from no neighbour.
-    ``valid_from`` is not compared, because it follows from the previous parent.
+    That delay follows a change of the parent, and ``==`` ignores it.
     """
 
     parent: HopId | None
@@ -91,8 +95,9 @@ class Tree:
 class Tables:
     """The complete state of the data path: a hop to each peer and a tree for each source, including us.
 
-    ``direct`` has the neighbours' own addresses, whatever the routes are: VXLAN heartbeats and echoes go
-    there. Neighbours that may only be sent encrypted frames are not in it.
+    ``routes`` has the next hop for frames to each peer. ``direct`` has the tunnel straight to each neighbour,
+    even if its route takes another hop: VXLAN heartbeats and echoes go there. It has no unencrypted tunnel to
+    a neighbour that may only get encrypted frames.
     """
 
     self_id: ShortId | None = None
@@ -101,7 +106,8 @@ class Tables:
     trees: Mapping[ShortId, Tree] = field(default_factory=dict)
 
     def same_neighbour(self, neighbour: HopId | None, other: HopId | None) -> bool:
-        """Whether these are the same neighbour, even if one is its address and the other its short id."""
+        """Whether two ``HopId`` values mean one neighbour, even if one is an address and the other a short
+        id."""
         if neighbour == other:
             return True
         address, peer = (neighbour, other) if isinstance(neighbour, str) else (other, neighbour)
@@ -124,15 +130,18 @@ class Tables:
         return addresses | {tree.parent for tree in self.trees.values() if isinstance(tree.parent, str)}
 
     def translated(self, convert: Callable[[Hop], Hop | None]) -> Tables:
-        """These tables with each hop and parent converted. Entries that convert to None are dropped."""
+        """A copy of these tables with ``convert`` applied to each hop, and to each parent that is an address.
+
+        A hop that converts to None is dropped. If a parent converts to None, its whole tree is dropped.
+        """
         trees = {}
         for source, tree in self.trees.items():
             parent = tree.parent
             if isinstance(parent, str):
-                above = convert(Hop(parent, BY_ROUTE))
-                if above is None:
+                parent_hop = convert(Hop(parent, BY_ROUTE))
+                if parent_hop is None:
                     continue
-                parent = above.remote_ip
+                parent = parent_hop.remote_ip
             children = tuple(
                 (peer, new) for peer, old_hop in tree.children if (new := convert(old_hop)) is not None
             )
@@ -151,9 +160,9 @@ class Tables:
 class Change(msgspec.Struct, frozen=True):
     """The steps from one state to another, in the order in which to do them.
 
-    First new entries are set, routes before trees, so that no frame is lost that could pass before. Then our
-    own id changes, then old entries are removed. No intermediate state has a loop: broadcasts have one parent
-    in each state, and relays decrease a hop count.
+    First new entries are set, routes before trees, so that the update loses no frame that could pass before
+    it. Then our own short id changes, unless ``self_id`` is None. Then old entries are removed. No
+    intermediate state has a loop: broadcasts have one parent in each state, and relays decrease a hop count.
     """
 
     set_direct: Mapping[ShortId, Hop] = msgspec.field(default_factory=dict)
@@ -172,7 +181,7 @@ NO_CHANGE = Change()
 
 
 def diff(old: Tables, new: Tables) -> Change:
-    """The smallest change from ``old`` to ``new``; without an own id in ``new`` the old id stays."""
+    """The smallest change from ``old`` to ``new``. If ``new`` has no ``self_id``, the old one stays."""
     return Change(
         set_direct={key: hop for key, hop in new.direct.items() if old.direct.get(key) != hop},
         set_routes={key: hop for key, hop in new.routes.items() if old.routes.get(key) != hop},

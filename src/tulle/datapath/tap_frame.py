@@ -1,10 +1,11 @@
-"""The header of frames between the daemon and the kernel on the TAP device.
+"""Encodes and decodes the *control frames* that pass between the daemon and the kernel on the TAP device.
 
-It takes the place of the two MAC addresses; ``layout.h`` has the same definition. Data frames to and from the
-sleeve have such a header, with the first byte ``DATA``, before the whole frame.
+Control frames are the heartbeats and echoes that test the kernel's tunnels. On the TAP device, their two MAC
+addresses are replaced by a header that has the short ids ``dst`` and ``src``. ``layout.h`` has the same
+definition for the eBPF programs.
 
-*Control frames* are the heartbeats and echoes that test the kernel's tunnels. ``dst`` and ``src`` are short
-ids.
+Data frames to and from the sleeve also pass the TAP device. They have such a header before the whole frame,
+and its first byte is ``DATA``.
 """
 
 import struct
@@ -33,7 +34,7 @@ class Delivery(IntEnum):
     ROUTED = 0x76
 
 
-_HEADER = struct.Struct(">BBHH4s2xH")
+_HEADER = struct.Struct(">BBHH4s2xH")  # delivery, 0, dst, src, remote IP address, padding, ethertype
 
 
 class ControlFrame(msgspec.Struct, frozen=True):

@@ -1,4 +1,7 @@
-"""What the node is told of container traffic, which it never sees itself."""
+"""A summary of the container traffic, for the node, which never sees frames itself.
+
+The node uses it to decide which paths are probed often, and which hosts need links.
+"""
 
 import msgspec
 

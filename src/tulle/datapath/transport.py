@@ -50,7 +50,8 @@ class TransportState(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class TransportStatus:
-    """Status of a link. ``mtu`` is the largest packet that passes, ``rtt`` in seconds; None if unknown.
+    """The status of one transport's path for a link. ``mtu`` is the largest packet that passes, ``rtt`` in
+    seconds; None if unknown.
 
     ``reason`` says why the state is not "established"; empty if it is. ``path_mtu`` is the MTU of the
     underlay, if the transport measures it, and ``loss`` the share of datagrams that are lost there.
@@ -90,7 +91,7 @@ class Lost(msgspec.Struct, frozen=True):
 
 
 class Silent(msgspec.Struct, frozen=True):
-    """A reply from this link's peer is overdue. One may be lost, or all paths may have failed."""
+    """A reply from this link's peer is overdue. A single probe may be lost, or all paths may have failed."""
 
     link: LinkId
 
@@ -100,7 +101,8 @@ class Remapped(msgspec.Struct, frozen=True):
 
 
 class AddressConfirmed(msgspec.Struct, frozen=True):
-    """A peer has just replied at the endpoint that the sleeve uses. ``local_ip`` "": chosen by the route."""
+    """A peer has just replied at the endpoint that the sleeve uses. ``local_ip`` is our source address for
+    it, or "" if the routing table chooses that."""
 
     endpoint: UdpAddress
     local_ip: str
@@ -187,7 +189,8 @@ class Transport(Protocol):
         """Handle a message from the transport at the other end. Unknown messages are ignored."""
 
     def needed_path_mtu(self, link: LinkId) -> int | None:
-        """The path MTU that a link needs for this transport, if nothing else blocks it; else None."""
+        """If only the underlay's MTU keeps this transport from working, the MTU that it needs; otherwise
+        None."""
 
     def set_activity(self, activity: Activity, now: Instant) -> None:
         """Set which paths are idle."""
@@ -196,7 +199,7 @@ class Transport(Protocol):
         """Something indicates that the state of this link's path has changed: test it immediately."""
 
     def frame(self, data: bytes, now: Instant) -> None:
-        """Handle a frame from the TAP device. Frames for others are ignored."""
+        """Handle a frame from the TAP device. Frames for other transports are ignored."""
 
     def tick(self, now: Instant) -> None:
         """Do what is due. First pass all frames that wait in the TAP device to ``frame``."""

@@ -1,12 +1,15 @@
 """The control side of the kernel VXLAN transport ("fastdp"): tests whether frames get through to each
 neighbour.
 
-Paths to Weave Net's peers are tested with its heartbeats. Paths to tulle peers are tested with echoes that
-the kernel at the other end answers. This detects a lost path within two seconds, and does not depend on the
-other daemon. Heartbeats then only help to find the reason. The kernel transports the frames themselves.
+The kernel carries the frames; this module only probes the tunnels:
 
-Only an echo of full size shows that the path MTU is large enough. Hosts pay for their traffic, so a working
-path that carries nothing mostly gets small echoes.
+- A path to a Weave Net peer is tested with Weave Net's heartbeats.
+- A path to a tulle peer is tested with echoes, which the kernel at the other end answers. That detects a lost
+  path within two seconds, and does not depend on the other daemon. While echoes get no reply, heartbeats are
+  sent too, to show which direction fails.
+
+Only an echo of full size shows that the path MTU is large enough. But traffic can cost money, so a working
+path that carries no frames mostly gets small echoes.
 
 This transport also sends the echoes of the failure detector (``watch``) to hosts to which the mesh has no
 route. A reply shows that only their daemon is down.
@@ -101,7 +104,8 @@ class _Path(msgspec.Struct, eq=False):
 class VxlanTransport:
     """Implements ``transport.Transport``. ``mtu`` is the overlay's, ``port`` the UDP port of the tunnels.
 
-    That port is one above the mesh port. ``watch_uid`` is random, so replies to an earlier run are ignored.
+    That port is one above the mesh port. ``watch_uid`` marks the failure detector's echoes. It is random, so
+    that replies to an earlier run's echoes are ignored.
     """
 
     name = "fastdp"
@@ -121,7 +125,8 @@ class VxlanTransport:
         self._mtu = mtu
         self._port = port
         self._reported_port = port
-        """The UDP port that firewalls must let through, for messages. The WireGuard subclass changes it."""
+        """The UDP port that error messages name, because firewalls must let it through. The WireGuard
+        subclass changes it."""
         self._paths: dict[LinkId, _Path] = {}
         self._due_times = DueTimes[LinkId]()  # ``_Path.due`` of each path
         self._by_short_id: dict[ShortId, list[_Path]] = {}
@@ -179,9 +184,11 @@ class VxlanTransport:
         suspects: Set[ShortId] = frozenset(),
         has_routes: bool = True,
     ) -> None:
-        """Send echoes to these peers without a route from now on; over relays if their value is True.
+        """Set the hosts that the failure detector watches with echoes.
 
-        ``suspects`` have their own limit of unanswered echoes. ``has_routes``: the mesh reaches any host.
+        The value in ``targets`` is True if a host's echoes must go over relays. ``suspects`` have just missed
+        other probes, so they fail after fewer echoes. ``has_routes``: the mesh has a route to at least one
+        host.
         """
         self._watch.set_targets(targets, suspects, now.mono)
         self._watch.has_routes = has_routes
@@ -194,13 +201,14 @@ class VxlanTransport:
                 self._due_times.plan(path.link, path.due())
 
     def used(self, next_hops: Set[str], now: Instant) -> None:
-        """The paths to the neighbours with these addresses carry enough traffic for the MTU to matter."""
+        """The paths to these addresses carry enough traffic for the MTU to matter, so they get full-size
+        echoes."""
         for path in self._paths.values():
             if path.neighbour.remote_ip in next_hops:
                 path.in_use_until = now.mono + IN_USE_FOR
 
     def control(self, link: LinkId, tag: int, payload: bytes, now: Instant) -> None:
-        """The other end has received our heartbeats."""
+        """Handle the only control message, which says that the other end has received our heartbeats."""
         path = self._paths.get(link)
         if path is not None and tag == ACKNOWLEDGE:
             path.heartbeats.acknowledge(now.mono)
@@ -284,8 +292,8 @@ class VxlanTransport:
             return
         paths = self._by_short_id.get(frame.src, ())
         path = next((path for path in paths if echo.uid == path.neighbour.conn_uid), None)
-        if path is None or frame.remote_ip != _sender(path.neighbour):  # over a relay or another transport
-            return
+        if path is None or frame.remote_ip != _sender(path.neighbour):
+            return  # the reply has come over a relay, or belongs to another transport
         if echo.size == self._full_size:
             path.size_checked_at = now
         path.echoes.answered(echo.sequence, now)
@@ -310,8 +318,10 @@ class VxlanTransport:
         return not path.neighbour.native or path.echoes.unanswered
 
     def _set_intervals(self, path: _Path, now: float) -> None:
-        """Probe idle peers less often. Also retry a long-failed path rarely unless its peer is in use: a
-        firewall may block it for ever, and the sleeve monitors that peer meanwhile.
+        """Set how often this path is probed.
+
+        An idle peer is probed less often. A path that has been down for long is rarely retried unless its
+        peer is in use: a firewall may block the path for ever, and the sleeve monitors that peer meanwhile.
         """
         peer, echoes = path.neighbour.peer, path.echoes
         echoes.set_interval(IDLE_INTERVAL if self._activity.is_idle(peer) else INTERVAL, now)
@@ -386,6 +396,7 @@ class VxlanTransport:
         return self._other_port(neighbour)
 
     def _other_port(self, neighbour: Neighbour) -> str:
+        """The error text if the neighbour uses another mesh port than we do; otherwise ""."""
         theirs, ours = neighbour.mesh_port, self._port - 1
         if theirs not in (None, ours):
             return f"the peer uses --port {theirs} and we {ours}: tunnels need the same port on all hosts"

@@ -1,12 +1,14 @@
-"""The failure detector for hosts to which the mesh has no route, or one that may be stale.
+"""The failure detector: finds out whether a host has failed, or only lacks its daemon.
 
-Such a host may only lack its daemon: then its kernel still forwards frames, and answers echoes. Otherwise it
-has failed, and DNS, published ports and gateways fail over to other hosts.
+It watches the hosts to which the mesh has no route, or only a route that may be stale. A host that only lacks
+its daemon still forwards frames, and its kernel answers echoes. A host that stops answering has failed: DNS,
+published ports and gateways then fail over to other hosts.
 
-A failure takes unanswered echoes from several ticks, so a daemon that was stalled raises no false alarm.
-Other hosts get no echoes from here: an idle cluster has no additional traffic.
+An echo goes directly to a former neighbour, and over relays to any other host. Hosts with a working route get
+no echoes from here, so an idle cluster has no additional traffic.
 
-An echo goes directly to a former neighbour, and otherwise over relays.
+Failure is decided by the number of unanswered echoes from several ticks, and not by time. So a daemon that
+was stalled raises no false alarm.
 """
 
 import math
@@ -27,12 +29,15 @@ FAILED_INTERVAL = 2.0
 MAX_FAILED_ECHOES = 5.0
 """Echoes per second to all failed hosts together."""
 FAILED_AFTER = 13
-"""Unanswered echoes in a row after which a host has failed. They outlast an interruption of one second."""
+"""Unanswered echoes in a row after which a host has failed. Sending them takes more than a second, so a
+shorter interruption is not taken for a failure."""
 SUSPECT_FAILED_AFTER = 6
-"""The same for a host whose transports have just missed their own probes for more than half a second.
-Together they outlast an interruption of one second by a round trip."""
+"""The lower limit for a *suspect*: a host whose transports have just missed their own probes for more than
+half a second. Those probes and these echoes together outlast an interruption of one second by a round trip.
+"""
 MAX_CATCH_UP = 3
-"""Overdue echoes that such a *suspect* gets together. Otherwise each would wait for a busy CPU."""
+"""How many overdue echoes a suspect gets together if this daemon is late. Otherwise each of them would wait
+for a busy CPU again."""
 REPORT_INTERVAL = 2.0
 """Seconds between reports that a host still answers. Each report wakes all parts of the node."""
 
@@ -53,9 +58,9 @@ class _Target(msgspec.Struct):
         return not self.over_relays and not self.failed and self.reported_at > -math.inf
 
     def echoes_due(self, now: float) -> int:
-        """How many echoes to send now: one, or for a suspect also those that are overdue.
+        """How many echoes to send now: one, or for a suspect all that are overdue.
 
-        They are never ahead of the schedule, so they still outlast a short interruption.
+        No echo is sent before its scheduled time, so the echoes still outlast a short interruption.
         """
         if self.limit != SUSPECT_FAILED_AFTER or not self.missed:
             return 1
@@ -92,13 +97,17 @@ class FailureDetector:
                 self._due.plan(short_id, now)
 
     def due_echoes(self, now: float) -> list[tuple[ShortId, bool]]:
-        """The hosts that get an echo now, and whether over relays."""
+        """The echoes to send now: each host's short id, and whether the echo goes over relays.
+
+        This also reports the hosts that have reached their limit of missed echoes.
+        """
         due = self._due.take(now + TIMER_SLACK)
         if not due:
             return []
-        # A host that is cut off would send echoes to the whole cluster, through relays that it cannot reach.
+        # If we are cut off, we watch the whole cluster, but reach no relay. Relayed echoes are then counted
+        # as missed without being sent.
         has_relay = self.has_routes or any(target.can_relay for target in self._targets.values())
-        if has_relay and not self._had_relay:  # it was cut off: count anew, while the routes converge
+        if has_relay and not self._had_relay:  # we were cut off: count anew while the routes converge
             for target in self._targets.values():
                 if target.over_relays:
                     target.missed, target.limit = 0, FAILED_AFTER

@@ -7,15 +7,16 @@ is reached by VXLAN, at this address.
 On the underlay, WireGuard shares the mesh's UDP port with the sleeve (``host.firewall.ruleset``). So no other
 port must be open, and the endpoints that the sleeve finds for peers behind NAT are valid for both.
 
-WireGuard roams to the source of each packet, and the sleeve chooses among a peer's addresses, so the two can
-disagree:
+WireGuard *roams*: it sends to wherever the peer's last packet came from. The sleeve chooses among a peer's
+addresses by probing them. So the two can disagree about the peer's endpoint, which is resolved in these
+steps:
 
 1. ``found_at`` records the sleeve's endpoint.
-2. ``endpoints_read`` regularly compares the kernel's endpoint with it. If they differ, the caller has the
-   sleeve probe its own endpoint. Without a reply, the peer has really moved, and the sleeve follows.
+2. ``endpoints_read`` regularly compares the kernel's endpoint with the sleeve's. If they differ, the caller
+   has the sleeve probe its own endpoint. Without a reply, the peer has really moved, and the sleeve follows.
 3. After a reply, ``corrections`` moves the kernel's endpoint back, and starts a pause.
-4. If the endpoints agree after the pause, the matter is closed. Otherwise step 2 repeats, and the next pause
-   is twice as long.
+4. If the endpoints agree after the pause, the disagreement is over. Otherwise step 2 repeats, and the next
+   pause is twice as long.
 """
 
 from collections.abc import Callable, Iterable, Mapping
@@ -44,13 +45,16 @@ PORT_OFFSET = 3
 """The kernel's WireGuard listens on the mesh port plus this number, which is not reachable from outside."""
 
 RENEWAL = 30.0
-"""Seconds between attempts with a peer that does not reply. For each, the kernel forgets the peer and begins
-anew: it refuses handshakes with an earlier time than the last handshake
-(``wg_noise_handshake_consume_initiation`` in Linux 6.12), so two hosts whose clocks were set back by a day
-would not connect for a day."""
+"""Seconds between *renewals* of a peer that does not reply: the kernel's peer is removed and created again.
+
+WireGuard refuses a handshake whose timestamp is older than the peer's last handshake
+(``wg_noise_handshake_consume_initiation`` in Linux 6.12). Without renewals, two hosts whose clocks were set
+back by a day would not connect for a day.
+"""
 
 MIN_CORRECTION_PAUSE, MAX_CORRECTION_PAUSE = 4.0, 300.0
-"""Seconds between corrections of an endpoint. They back off, because with asymmetric routes none lasts."""
+"""Seconds between corrections of an endpoint. The pause grows, because with asymmetric routes WireGuard roams
+away again after every correction."""
 
 
 def inside_address(key: bytes) -> str:
@@ -65,9 +69,10 @@ def is_inside(address: str) -> bool:
 
 
 class WireguardPeer(msgspec.Struct, frozen=True, order=True):
-    """The configuration of a WireGuard peer. ``endpoint`` None: it is behind NAT, and must send first.
+    """The configuration of one peer of the kernel's WireGuard device.
 
-    With another ``attempt`` than before, it is removed and created again.
+    ``address`` is the peer's address inside WireGuard. ``endpoint`` is None if the peer is behind NAT, and
+    must send first. If ``attempt`` changes, the peer is removed and created again (``RENEWAL``).
     """
 
     key: bytes
@@ -77,7 +82,10 @@ class WireguardPeer(msgspec.Struct, frozen=True, order=True):
 
 
 class CorrectEndpoint(msgspec.Struct, frozen=True):
-    """Move the peer with this key from the endpoint ``roamed`` back. ``local_ip`` "": chosen by the route."""
+    """A command for the kernel: move the peer with this key from the endpoint ``roamed`` back to ``wanted``.
+
+    ``local_ip`` is our source address, or "" if the routing table chooses it.
+    """
 
     key: bytes
     roamed: UdpAddress
@@ -86,7 +94,7 @@ class CorrectEndpoint(msgspec.Struct, frozen=True):
 
 
 class _Roaming(msgspec.Struct):
-    """A disagreement between kernel and sleeve, from step 2 until step 4 closes it.
+    """A disagreement between kernel and sleeve about an endpoint, from step 2 to step 4 above.
 
     ``endpoint``: the kernel's, as last read. ``next_correction``: the end of the current pause.
     """
@@ -97,7 +105,7 @@ class _Roaming(msgspec.Struct):
 
 
 class UnderlayEnds(msgspec.Struct, frozen=True):
-    """The endpoint of a neighbour, and this host's address that it sends to."""
+    """The endpoint of a neighbour, and the address of this host to which that neighbour sends."""
 
     remote: UdpAddress
     local_ip: str
@@ -118,9 +126,13 @@ class _LinkPeer(msgspec.Struct):
 
 
 class WireguardTransport(VxlanTransport):
-    """The base class sends the echoes and decides whether each path works; this class gives it the
-    neighbours' addresses inside WireGuard. ``identify`` returns a peer's public key, or the reason why it has
-    none. ``uid`` is a random number that marks this run's echoes to hosts without a route.
+    """VXLAN inside WireGuard. It also tells the kernel which WireGuard peers it needs (``changed_peers``).
+
+    The base class sends the echoes, and decides whether each path works. This class gives it the neighbours'
+    addresses inside WireGuard.
+
+    ``identify`` returns a peer's public key, or as a ``str`` the reason why it has none. ``uid`` is a random
+    number that marks this run's echoes to hosts without a route.
     """
 
     name = "wireguard"
@@ -169,12 +181,15 @@ class WireguardTransport(VxlanTransport):
         super().short_id_changed(link, short_id, now)
 
     def tick(self, now: Instant) -> None:
-        """See ``VxlanTransport``. Paths that do not work cause ticks often enough for renewals."""
+        """Probe the paths, and renew the peers that do not reply.
+
+        Renewals need no deadline of their own, because the probes of a failed path cause ticks often enough.
+        """
         super().tick(now)
         for link in self._renewals.take(now.mono):
             self._renewals.plan(link, now.mono + RENEWAL)
             path, known = self._paths[link], self._known[link]
-            # A new attempt recreates the kernel's peer, which would lose an endpoint that only it knows.
+            # Without an endpoint of our own, keep the kernel's peer: it may know one, and would lose it.
             if path.echoes.unanswered and not path.established and known.endpoint is not None:
                 known.attempt += 1
                 self._changed = True
@@ -204,7 +219,7 @@ class WireguardTransport(VxlanTransport):
 
     def corrections(self, confirmed: AddressConfirmed, now: Instant) -> list[CorrectEndpoint]:
         """Step 3: what the kernel must change, now that this endpoint is known to work."""
-        orders = []
+        commands = []
         for known in self._known.values():
             key, roaming = known.identity, known.roaming
             if roaming is None or roaming.endpoint == known.endpoint:
@@ -212,8 +227,10 @@ class WireguardTransport(VxlanTransport):
             if known.endpoint == confirmed.endpoint and isinstance(key, bytes):
                 roaming.next_correction = now.mono + roaming.pause
                 roaming.pause = min(2 * roaming.pause, MAX_CORRECTION_PAUSE)
-                orders.append(CorrectEndpoint(key, roaming.endpoint, confirmed.endpoint, confirmed.local_ip))
-        return orders
+                commands.append(
+                    CorrectEndpoint(key, roaming.endpoint, confirmed.endpoint, confirmed.local_ip)
+                )
+        return commands
 
     def endpoint_in_use(self, peer: PeerName) -> UdpAddress | None:
         """Where the kernel sends this peer's packets; None if that is unknown, or they do not pass."""
@@ -223,7 +240,8 @@ class WireguardTransport(VxlanTransport):
         return None
 
     def keys_changed(self, now: Instant) -> bool:
-        """Peers may have other keys than before. Returns whether this changes a link."""
+        """Look up each peer's key again, and restart the paths whose key has changed. Returns whether any
+        has."""
         changed = False
         for link, known in self._known.items():
             identity = self._identify(known.neighbour.peer)
@@ -234,7 +252,7 @@ class WireguardTransport(VxlanTransport):
         return changed
 
     def device_changed(self, missing: str, now: Instant) -> None:
-        """This host has no WireGuard device now for the reason ``missing``, or has one again ("")."""
+        """This host's WireGuard device is gone or back. ``missing`` is the reason why it is gone, or ""."""
         if missing != self._no_device:
             self._no_device = missing
             for link, known in self._known.items():
@@ -273,7 +291,10 @@ class WireguardTransport(VxlanTransport):
             self._last_outside.pop(inside, None)
 
     def changed_peers(self, *, again: bool = False) -> frozenset[WireguardPeer] | None:
-        """The WireGuard peers needed for all links; None if there is no change, unless ``again``."""
+        """The peers that the kernel's device needs for all links.
+
+        Returns None if they have not changed since the last call, unless ``again`` is set.
+        """
         if not (self._changed or again):
             return None
         self._changed = False

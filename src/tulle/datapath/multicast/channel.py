@@ -17,23 +17,27 @@ class GroupChannel(PeerRecords[Interest]):
 
     name = "tulle-groups"
     records_per_message = 256
-    """A message has at most some megabytes."""
+    """This limits a message to some megabytes."""
 
     def __init__(self, me: PeerName) -> None:
         super().__init__(me)
         self.group_count = 0
         """The number of groups with listeners on this host."""
-        self._everything_reason = ""
+        self._everything_reason = ""  # the last ``everything`` of ``want``
         self._log_lines: list[str] = []
 
     def want(self, groups: Iterable[Group], everything: str, now: Instant) -> None:
-        """Set the groups of this host's listeners. ``everything``: why it needs all groups, or ""."""
-        named = prunable_groups(groups)  # without the groups that all hosts get anyway
-        self.group_count = len(named)
-        if len(named) > MAX_GROUPS:
+        """Announce the groups that this host's listeners have joined.
+
+        If the host needs the frames of all groups, ``everything`` is the reason, for the log. Otherwise it is
+        "".
+        """
+        listed = prunable_groups(groups)  # without the groups that all hosts get anyway
+        self.group_count = len(listed)
+        if len(listed) > MAX_GROUPS:
             everything = everything or f"its containers listen to more than {MAX_GROUPS} multicast groups"
         if everything:
-            named = frozenset()
+            listed = frozenset()
         if everything != self._everything_reason:
             self._log_lines.append(
                 f"this host gets the multicast of all groups: {everything}"
@@ -41,7 +45,7 @@ class GroupChannel(PeerRecords[Interest]):
                 else "this host gets only the multicast of its own groups again"
             )
         self._everything_reason = everything
-        self._own = Interest(0, named, bool(everything))
+        self._own = Interest(0, listed, bool(everything))
         self._announce(now)
 
     def collect(self) -> list[str]:

@@ -1,12 +1,16 @@
-"""Prunes broadcast trees to the hosts with members of a group.
+"""Prunes broadcast trees, so that multicast frames go only towards the hosts with members of their group.
 
-All hosts behind one of our children in one source's tree are a *branch*. It is identified by a digest of the
-listeners in it. So trees with the same listeners behind a child share their entries, and old entries can
-never apply to a branch that has changed. The kernel finds the branch of (source, child) and looks up (branch,
-group). A branch that is not in its tables receives everything. This is so for every branch with a host whose
-groups are unknown (Weave Net peers, new hosts, hosts whose daemon is dead).
+A *selective* host has gossiped the groups that it wants. A *listener* is a host that may want some group:
+every host except the selective ones with an empty list.
 
-A *listener* is a host that may want some group; a *selective* host has listed the groups that it wants.
+A *branch* is all hosts behind one of our children in one source's tree. Before the kernel copies a frame to a
+child, it looks up the branch of (source, child), and then checks whether (branch, group) is listed.
+
+A branch is identified by a digest of its listeners. So trees with the same listeners behind a child share
+their entries, and old entries can never apply to a branch that has changed.
+
+A child without a branch in the tables receives everything. That is the case if the groups of any host behind
+it are unknown: a Weave Net peer, a new host, or a host whose daemon is down.
 """
 
 from collections.abc import Iterator, Mapping, Sequence
@@ -23,7 +27,7 @@ from tulle.mesh.peername import PeerName, name_bytes
 from tulle.mesh.topology.broadcast_trees import BroadcastTrees
 
 Branch = NewType("Branch", int)
-"""64 bits."""
+"""The 64-bit id of a branch."""
 
 _NOBODY: frozenset[PeerName] = frozenset()
 
@@ -40,7 +44,7 @@ class TreeChild(NamedTuple):
 
 
 class GroupTables(msgspec.Struct, frozen=True):
-    """The complete state: the branch of each child that is pruned, and the groups of each branch."""
+    """The kernel's two tables: the branch of each child that is pruned, and the groups of each branch."""
 
     branches: Mapping[TreeChild, Branch] = msgspec.field(default_factory=dict)
     listening: frozenset[tuple[Branch, Group]] = frozenset()
@@ -53,15 +57,18 @@ def prune(
     outages: Sequence[Outage],
     interests: Mapping[PeerName, Interest],
 ) -> GroupTables:
-    """The entries for pruning these tables. ``owners``: the live peers by short id."""
+    """Compute the kernel's multicast tables for the trees in ``tables``.
+
+    ``owners``: the peers with a daemon, by short id. ``interests``: the groups that each peer has gossiped.
+    """
     if any(host.name is None for host in outages):
-        return GroupTables()  # the branches of such hosts are unknown
+        return GroupTables()  # without its peer ID, it is unknown in which branches the host is
     selective = frozenset(name for name, interest in interests.items() if not interest.everything)
     if not selective:
         return GroupTables()
     without_groups = {name for name in selective if not interests[name].groups}
     listeners = frozenset(owners.values()) - without_groups
-    branch_ids: dict[frozenset[PeerName], Branch | None] = {}
+    branch_ids: dict[frozenset[PeerName], Branch | None] = {}  # by listeners; None: it cannot be pruned
     branches: dict[TreeChild, Branch] = {}
     listening: set[tuple[Branch, Group]] = set()
     for child_key, peers in _tree_children(tables, owners, trees, outages, listeners):
@@ -92,8 +99,10 @@ def _tree_children(
     outages: Sequence[Outage],
     listeners: frozenset[PeerName],
 ) -> Iterator[tuple[TreeChild, frozenset[PeerName]]]:
-    """The children in the trees of live sources, with their listeners; except children with outages behind
-    them."""
+    """Yield each of our children in the tree of each live source, with the listeners behind that child.
+
+    A child is left out if a host without a daemon is behind it, because that host must get everything.
+    """
     behind = trees.behind_children(listeners)
     unpruned = trees.children_toward_leaves(host.neighbours for host in outages)
     for source, tree in sorted(tables.trees.items()):

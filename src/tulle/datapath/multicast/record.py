@@ -1,4 +1,4 @@
-"""The multicast groups of one peer.
+"""The record in which a peer gossips the multicast groups that it wants to receive.
 
 A group is its IP address in sixteen bytes, as in the kernel's tables; IPv4 addresses are mapped to IPv6.
 """
@@ -24,7 +24,7 @@ class Interest(NamedTuple):
     version: int
     groups: frozenset[Group] = frozenset()
     everything: bool = False
-    """All groups, even unlisted groups."""
+    """The peer receives all groups, even those that are not in ``groups``."""
 
     @property
     def order(self) -> tuple[int, bool, list[Group]]:

@@ -1,7 +1,7 @@
-"""Encodes the multicast groups of peers.
+"""Encodes and decodes the gossip messages that list each peer's multicast groups.
 
-One byte for the format, then for each peer: peer ID (6 bytes), version (8), flags (1), number of IPv4 groups
-(2) and of IPv6 groups (2), and the groups. All in network byte order.
+A message has one byte for the format, and then for each peer: peer ID (6 bytes), version (8), flags (1),
+number of IPv4 groups (2) and of IPv6 groups (2), and the groups. All in network byte order.
 """
 
 import struct
@@ -13,7 +13,7 @@ from tulle.mesh.peername import PeerName, name_bytes
 
 FORMAT = 1
 _HEAD = struct.Struct("!6sQBHH")
-_EVERYTHING = 1
+_EVERYTHING = 1  # the flag for ``Interest.everything``
 
 
 def encode(interests: Mapping[PeerName, Interest]) -> bytes:
@@ -28,31 +28,32 @@ def decode(payload: bytes) -> dict[PeerName, Interest] | None:
 
 
 def _record(name: PeerName, interest: Interest) -> bytes:
-    four = sorted(group[12:] for group in interest.groups if is_ipv4(group))
-    six = sorted(group for group in interest.groups if not is_ipv4(group))
+    ipv4_groups = sorted(group[12:] for group in interest.groups if is_ipv4(group))
+    ipv6_groups = sorted(group for group in interest.groups if not is_ipv4(group))
     flags = _EVERYTHING if interest.everything else 0
-    head = _HEAD.pack(name_bytes(name), interest.version, flags, len(four), len(six))
-    return b"".join([head, *four, *six])
+    head = _HEAD.pack(name_bytes(name), interest.version, flags, len(ipv4_groups), len(ipv6_groups))
+    return b"".join([head, *ipv4_groups, *ipv6_groups])
 
 
 def _records(payload: bytes) -> Iterator[tuple[PeerName, Interest]]:
+    """Yield each peer's record. A record with more than ``MAX_GROUPS`` groups is skipped."""
     offset = 1
     while offset < len(payload):
         if len(payload) - offset < _HEAD.size:
             raise BadMessage("a message about multicast groups ends early")
-        packed_name, version, flags, four, six = _HEAD.unpack_from(payload, offset)
+        packed_name, version, flags, ipv4_count, ipv6_count = _HEAD.unpack_from(payload, offset)
         offset += _HEAD.size
-        end = offset + 4 * four + 16 * six
+        end = offset + 4 * ipv4_count + 16 * ipv6_count
         name = PeerName(int.from_bytes(packed_name, "big"))
         if end > len(payload):
             raise BadMessage("a message about multicast groups ends early")
-        if four + six <= MAX_GROUPS:
-            yield name, Interest(version, _groups(payload[offset:end], four), bool(flags & _EVERYTHING))
+        if ipv4_count + ipv6_count <= MAX_GROUPS:
+            yield name, Interest(version, _groups(payload[offset:end], ipv4_count), bool(flags & _EVERYTHING))
         offset = end
 
 
-def _groups(packed: bytes, four: int) -> frozenset[Group]:
-    middle = 4 * four
-    short = [packed[at : at + 4] for at in range(0, middle, 4)]
-    long = [packed[at : at + 16] for at in range(middle, len(packed), 16)]
-    return frozenset(parse_group(encoded) for encoded in (*short, *long))
+def _groups(packed: bytes, ipv4_count: int) -> frozenset[Group]:
+    ipv6_start = 4 * ipv4_count
+    ipv4 = [packed[at : at + 4] for at in range(0, ipv6_start, 4)]
+    ipv6 = [packed[at : at + 16] for at in range(ipv6_start, len(packed), 16)]
+    return frozenset(parse_group(encoded) for encoded in (*ipv4, *ipv6))
