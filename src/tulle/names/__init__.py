@@ -1,8 +1,11 @@
 """DNS service discovery without I/O: the records of all hosts, and the answers to queries.
 
-``nameserver`` is the gossip channel. It stores this host's records before it announces them, and each host
-changes only its own records. ``resolver`` and ``network_answers`` answer from memory, with the names that the
-asking container may see. The sockets are in ``host/dns``.
+``nameserver`` is the gossip channel. Each host changes only its own records, and stores a new record before
+it announces it. ``resolver`` and ``network_answers`` answer queries from memory, with the names that the
+asking container (the *client*) may see. The sockets are in ``host/dns``.
+
+An *entry* is the gossiped form of one DNS record. Names of type ``bytes`` are in DNS wire form
+(``hostname.wire_form``).
 
 - Gossip: ``entry``, ``digest``, ``tombstones``, ``entries_before_peer``, ``clock_skew``, ``weave``.
 - Look-ups: ``record_table``, ``directory``, ``catalog``, ``readiness``, ``stand_ins``, ``hostname``,

@@ -1,14 +1,16 @@
-"""Keeps resolving the last known DNS names of hosts whose daemons are unreachable.
+"""Keeps resolving the last known DNS names of *absent* hosts, whose daemons are unreachable.
 
-Their containers may still run, but no daemon announces their names, so these are outside the shared state.
+Such a host's containers may still run, but no daemon announces their names. So these names leave the *table*
+of gossiped records, and this module keeps them in the *directory*, the index from which queries are answered.
 They resolve while the host's kernel replies to echoes, and until ``RESTART`` seconds after its last reply.
-The *table* has the gossiped records of hosts with a daemon; the *directory* is the index from which queries
-are answered.
+After that, the names are *dormant*:
 
-After that, the names are *dormant*. Those of a permanent host remain the *last resort* until it returns or is
-removed: they resolve only if no other container has the name. After NXDOMAIN, a client would append its
-search domain, and could connect to whatever a wildcard record there resolves to. Other hosts' addresses may
-be reused, so their dormant names never resolve, and are forgotten after ``SEARCH`` seconds.
+- A *permanent* host keeps its addresses while it is unreachable. Its dormant names are the *last resort*
+  until it returns or is removed: they resolve if no other container has the name. That avoids NXDOMAIN, after
+  which a client would append its search domain, and a wildcard record there could send it to an unrelated
+  server.
+- The addresses of any other host may be reused. Its dormant names do not resolve, and are forgotten after
+  ``SEARCH`` seconds.
 """
 
 import math
@@ -26,18 +28,24 @@ from tulle.names.snapshot import SavedHost
 
 
 class State(Enum):
-    """Whether the stored names of an absent host resolve, and what ends that."""
+    """The state of an absent host, which decides whether its names resolve."""
 
     RESTORED = auto()
-    """Read from disk. The first tick makes it RESOLVING after a short, clean stop, and otherwise DORMANT."""
+    """Read from disk. The first tick makes it RESOLVING if this daemon has restarted quickly and cleanly, and
+    otherwise DORMANT.
+    """
     RESOLVING = auto()
     """Its names resolve. It becomes DORMANT unless its kernel keeps replying."""
     DORMANT = auto()
     """Its names are at most the last resort, unless its kernel replies again."""
     REPLYING = auto()
-    """Its kernel replies, but its daemon may soon connect with newer names. RESOLVING after ``revive``."""
+    """Still dormant, but its kernel replies again. ``revive`` makes it RESOLVING, and is delayed while newer
+    names may still arrive by gossip.
+    """
     RETURNED = auto()
-    """Its daemon is back. It is forgotten once that has had time to announce all names and IPv6 addresses."""
+    """Its daemon is back. The kept names still resolve for ``RESTART`` seconds, in which that daemon
+    announces its current names and IPv6 addresses. Then the host is forgotten here.
+    """
 
     @property
     def resolves(self) -> bool:
@@ -51,11 +59,13 @@ class AbsentHost(msgspec.Struct):
     ipv6: frozenset[int] = frozenset()
     state: State = State.RESTORED
     until: float = -math.inf
-    last_resort: tuple[Entry, ...] = ()  # its entries in the directory's ``last_resort``
+    last_resort: tuple[Entry, ...] = ()  # its entries that are currently in ``Directory.last_resort``
 
 
 class AbsentHosts:
-    """Adds the names that resolve to the directory of ``table``. No key is both here and in the table."""
+    """Adds absent hosts' names to the directory of ``table``, and removes them. No key is both here and in
+    the table. ``saved`` are the names that the previous daemon has stored.
+    """
 
     def __init__(self, table: RecordTable, saved: Mapping[PeerName, SavedHost]) -> None:
         self._table, self._directory = table, table.directory
@@ -72,7 +82,9 @@ class AbsentHosts:
         self._update_last_resort(self._hosts)
 
     def set_learning(self, is_learning: bool) -> None:
-        """A new daemon's dormant names may be outdated, so queries wait for other hosts instead."""
+        """While a new daemon is learning the cluster's names, there is no last resort: the dormant names may
+        be outdated, so queries wait for gossip instead.
+        """
         self._is_learning = is_learning
         self._update_last_resort(self._hosts)
 
@@ -125,12 +137,12 @@ class AbsentHosts:
                 self.keep(peer, host.entries.values(), now)
 
     def announced(self, key: Key, now: Instant) -> None:
-        """The table has got this key, so its host has a daemon."""
+        """This key has entered the table, so its host has a daemon again. Stop keeping the key here."""
         if (host := self._hosts.get(key.origin)) is None:
             return
         host.entries.pop(key, None)
         if not host.state.resolves:
-            host.entries = {}  # RETURNED would make them resolve
+            host.entries = {}  # drop the dormant names, which would resolve in the state RETURNED
         if host.state is not State.RETURNED:
             host.state, host.until = State.RETURNED, now.mono + RESTART
             self._update_last_resort([key.origin])
@@ -147,10 +159,10 @@ class AbsentHosts:
 
     def tick(self, topology: Container[PeerName], now: Instant) -> None:
         for peer, host in self._hosts.items():
-            if host.last_resort and peer in topology:  # its daemon is back, and may have no names to announce
+            if host.last_resort and peer in topology:  # a daemon without names never causes ``announced``
                 host.until = min(host.until, now.mono + RESTART)
         for peer, host in [item for item in self._hosts.items() if item[1].until <= now.mono]:
-            # After a clean stop of at most ``SILENCE`` seconds, names that resolved before resolve again.
+            # If the previous daemon stopped cleanly at most ``SILENCE`` seconds ago, resolve what it did.
             if host.state is State.RESTORED and abs(now.wall - self._stopped.pop(peer, math.inf)) <= SILENCE:
                 self.keep(peer, host.entries.values(), now)
             elif host.state in (State.RESTORED, State.RESOLVING):
@@ -158,7 +170,7 @@ class AbsentHosts:
                 host.state, host.until = State.DORMANT, now.mono + SEARCH
                 self._update_last_resort([peer])
             elif host.last_resort and peer not in topology:
-                host.until = now.mono + SEARCH
+                host.until = now.mono + SEARCH  # a last resort stays until its host returns
             else:
                 self.forget(peer)
 
@@ -166,7 +178,10 @@ class AbsentHosts:
         return min(host.until for host in self._hosts.values()) if self._hosts else math.inf
 
     def to_save(self, topology: Container[PeerName], stopped: float | None) -> dict[PeerName, SavedHost]:
-        """The names of all other hosts, for the next daemon. ``stopped``: the time, if this daemon stops."""
+        """The names of all other hosts, absent or not, for the next daemon.
+
+        ``stopped`` is the wall clock time if this daemon is stopping, and otherwise None.
+        """
         saved = {}
         for peer in {*self._hosts, *self._table.origins()} - {self._table.peer}:
             entries = [entry for entry in self._table.of_origin(peer) if entry.live]
@@ -181,7 +196,11 @@ class AbsentHosts:
         return saved
 
     def _with_ipv6(self, keys: Iterable[Key]) -> frozenset[int]:
-        """The addresses that have IPv6. Keep them here: the host's advertisements end with its daemon."""
+        """The keys' IPv4 addresses whose containers also have IPv6.
+
+        The directory knows that from the host's advertisements, which end with its daemon. So the result is
+        kept with the names.
+        """
         return frozenset(
             key.address for key in keys if self.has_ipv6(key) or self._directory.has_ipv6(key.ip)
         )

@@ -11,10 +11,13 @@ TOLERATED_SKEW = 900
 
 class ClockSkew:
     def __init__(self) -> None:
-        self._skewed: set[PeerName] = set()
+        self._skewed: set[PeerName] = set()  # the peers about which a warning was logged
 
     def compare(self, sender: PeerName, skew: float) -> list[Log]:
-        """Returns a warning if the sender's clock is too far off, once. ``skew``: seconds ahead of ours."""
+        """A warning if the sender's clock has become too far off; otherwise an empty list.
+
+        ``skew`` is the number of seconds by which that clock is ahead of ours.
+        """
         if abs(skew) <= TOLERATED_SKEW:
             self._skewed.discard(sender)
         elif sender not in self._skewed:

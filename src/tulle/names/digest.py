@@ -5,8 +5,8 @@ Records are spread over buckets. A bucket is the exclusive or of the hashes of i
 digests differ find the differing buckets with one message, and then send each other the records in those
 buckets.
 
-Tombstones are left out: a peer with one more has nothing that others need, and a peer with one fewer still
-has the live record.
+Tombstones are left out. A peer needs a tombstone only if it still has the live record, and that record
+already makes the digests differ.
 """
 
 from collections.abc import Iterable
@@ -25,7 +25,7 @@ class NamesDigest:
         self._buckets = [0] * BUCKETS
 
     def toggle(self, entry: Entry) -> None:
-        """Add this entry to its bucket, or remove it."""
+        """Add this entry to its bucket, or remove it if it is there already."""
         self._buckets[_bucket(entry.key)] ^= _entry_hash(entry)
 
     def without(self, entries: Iterable[Entry]) -> NamesDigest:

@@ -3,8 +3,10 @@
 Only entries of peers in the topology are accepted, because nothing would ever remove the others. But a new
 peer sends its names immediately, and the topology may arrive a second later. So its entries wait for a while.
 
-An entry is a *report* if it arrived while no names of its origin resolved here. If that host turns out to run
-without a daemon, and so never appears in the topology, the caller takes its reports as its last known names.
+Neighbours also gossip the names of a host that runs without a daemon, and so never appears in the topology.
+If that host's kernel replies, the nameserver takes its waiting entries as its last known names
+(``take_report``). It does so only for *reports*: entries that arrived while no names of that host resolved
+here. Names that already resolve may be newer.
 """
 
 import math
@@ -26,10 +28,11 @@ MAX_ENTRIES = 8192
 
 class EntriesBeforePeer:
     def __init__(self) -> None:
+        # All three are by origin, the host that has registered the entries.
         self._waiting: dict[PeerName, dict[Key, Entry]] = {}
-        self._until: dict[PeerName, float] = {}
+        self._until: dict[PeerName, float] = {}  # when its entries are dropped
         self._reported: dict[PeerName, bool] = {}  # whether its last entry was a report
-        self._count = 0
+        self._count = 0  # all waiting entries
         self._next_check = math.inf
 
     def add(self, entry: Entry, now: Instant, is_report: bool = True) -> None:
@@ -59,6 +62,7 @@ class EntriesBeforePeer:
         return ready
 
     def take_from(self, origin: PeerName) -> list[Entry]:
+        """Remove and return the waiting entries of this origin."""
         entries = [*self._waiting.pop(origin, {}).values()]
         self._until.pop(origin, None)
         self._reported.pop(origin, None)

@@ -1,7 +1,7 @@
 """One DNS record of one container: an element of the names CRDT.
 
-Entries are never deleted from the shared state, only replaced: removing a name writes a tombstone with a
-higher version. The larger of two entries always wins, so peers agree even if changes arrive in any order,
+Removing a name does not delete its entry, but replaces it by a tombstone with a higher version. Of two
+entries with the same key, the higher version always wins, so peers agree even if changes arrive in any order,
 twice or late. Only the peer that created an entry (its origin) may change it.
 """
 
@@ -14,13 +14,14 @@ from tulle.mesh.peername import PeerName
 
 
 class Key(NamedTuple):
-    """Identifies an entry. ``hostname`` is fully qualified, with a final dot, in the case that its origin
-    used."""
+    """Identifies an entry. ``hostname`` is fully qualified, with a final dot, and keeps the upper and lower
+    case with which it was registered.
+    """
 
     hostname: str
-    origin: PeerName
-    container: str
-    address: int
+    origin: PeerName  # the host that has registered the name
+    container: str  # the container's id
+    address: int  # IPv4
 
     @property
     def ip(self) -> IPv4Address:
@@ -30,8 +31,9 @@ class Key(NamedTuple):
 class Entry(msgspec.Struct, frozen=True):
     """The state of a key.
 
-    ``version`` counts the changes by the origin. ``tombstone`` is zero for a live name, otherwise the Unix
-    time of its removal, for Weave Net. Nothing expires by it, and it only orders removals of one version.
+    The origin increases ``version`` with each change. ``tombstone`` is zero for a live name. For a removed
+    name it is the Unix time of the removal, as Weave Net expects. tulle expires nothing by that time, and
+    only uses it to break the tie between two entries of the same version.
     """
 
     key: Key

@@ -1,4 +1,7 @@
-"""Parses host names and converts them to DNS wire format."""
+"""Validates, completes and classifies DNS names, and converts them to the wire form of DNS messages.
+
+Arguments of type ``str`` are names with dots. Arguments of type ``bytes`` are in wire form (``wire_form``).
+"""
 
 import re
 from ipaddress import IPv4Address, IPv6Address
@@ -10,7 +13,7 @@ MAX_LENGTH = 253
 """Characters of a name without its final dot; the limit of DNS."""
 
 UNHEALTHY = "_unhealthy"
-"""The first label of names of containers that are not ready."""
+"""The label that is put before each name of a container that is not ready: ``_unhealthy.web``."""
 ONE_OFF = "_oneoff"
 """The first label of a name that only network policy uses: see ``catalog``."""
 
@@ -66,7 +69,7 @@ def is_under(name: str, domain: str) -> bool:
 
 
 def is_hostname(full: str) -> bool:
-    """Whether a fully qualified name from another host could also be registered here."""
+    """Whether a fully qualified name, with its final dot, is valid. Names from other hosts may not be."""
     return len(full) <= MAX_LENGTH + 1 and _LABELS.match(full) is not None
 
 
@@ -75,12 +78,12 @@ def is_label(name: str) -> bool:
 
 
 def is_of_port(name: str) -> bool:
-    """Whether a container publishes a port with this name: see ``resources.port_claims``."""
+    """Whether this name encodes a published port, like ``_443-8443._tcp.web`` (``resources.port_claims``)."""
     return _OF_PORT.search(name) is not None
 
 
 def is_internal(name: str) -> bool:
-    """Whether tulle registers this name for its own purposes: it is never a container's own name."""
+    """Whether this name encodes a port or is for network policy, and so is not a container's own name."""
     return is_of_port(name) or f".{ONE_OFF}." in f".{name}"
 
 
@@ -90,21 +93,21 @@ def is_truncated_id(name: str) -> bool:
 
 
 def own_first(name: str) -> tuple[bool, bool, str]:
-    """Sorts the names of a container: its truncated ID and then internal names come last."""
+    """A sort key for a container's names: ordinary names, then its truncated ID, then internal names."""
     return is_internal(name), is_truncated_id(name), name
 
 
 def wire_form(full: str) -> bytes:
-    """A valid fully qualified name in the form of DNS messages, in lower case: labels with their lengths,
-    then a zero.
+    """A valid name in the form of DNS messages, in lower case: each label after a byte with its length.
 
-    Names are looked up in this form, so the name in a query is compared without parsing it.
+    The final dot of a fully qualified name becomes a zero byte. Names are looked up in this form, so the name
+    in a query is compared without parsing it.
     """
     return b"".join([b"%c%b" % (len(label), label) for label in full.lower().encode().split(b".")])
 
 
 def parents(wire: bytes, domain: bytes) -> list[bytes]:
-    """The names between ``wire`` and its ``domain``, nearest first; all in wire form."""
+    """The names between ``wire`` and its ``domain``: ``b.c.DOMAIN`` and ``c.DOMAIN`` for ``a.b.c.DOMAIN``."""
     ancestors = []
     at = 1 + wire[0]
     while len(wire) - at > len(domain):
@@ -125,9 +128,9 @@ def is_inside(name: bytes, domain: bytes) -> bool:
 
 
 def reverse_address(name: bytes) -> IPv4Address | None:
-    """The address in a name such as 4.3.2.1.in-addr.arpa (in wire form and lower case).
+    """The address in a name such as 4.3.2.1.in-addr.arpa (in wire form and lower case); None for other names.
 
-    For the IPv6 address of a container in ip6.arpa, it is the IPv4 address of that container.
+    For a name in ip6.arpa with a container's IPv6 address, the result is that container's IPv4 address.
     """
     zone = next((zone for zone in (_REVERSE, _REVERSE_6) if name.endswith(zone)), None)
     if zone is None:
@@ -148,6 +151,7 @@ def reverse_address(name: bytes) -> IPv4Address | None:
 
 
 def _checked(text: str, what: str) -> str:
+    """The name without its final dot. Raises UserError if it is invalid; ``what`` is for that message."""
     plain = text[:-1] if text.endswith(".") else text
     if not plain:
         raise UserError(f"{text!r} is not a {what}: it is empty")

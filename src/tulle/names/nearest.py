@@ -1,8 +1,11 @@
 """The rule of ``nearest.NAME``: the addresses of ``NAME`` on the client's own host, or else all of them.
 
-It narrows the answer for the plain name, so readiness, draining and isolation have already been applied.
-DNS and ``tulle dns lookup`` share it. A container that is really called ``nearest.NAME`` takes precedence.
-Many service names are top-level domains, so no other DNS server may get ``nearest.app``.
+It narrows the answer for the plain name, so readiness, draining and isolation have already been applied. The
+DNS server and ``tulle dns lookup`` both use this module. A container that is really called ``nearest.NAME``
+takes precedence.
+
+A query for ``nearest.app`` must not be forwarded to other DNS servers: many service names, like ``app``, are
+also top-level domains, so the name could resolve to a public address.
 """
 
 from collections.abc import Iterable
@@ -25,6 +28,6 @@ def without_nearest(name: str) -> str:
 def prefer_host(
     addresses: Iterable[IPv4Address], records: Iterable[Key], host: PeerName | None
 ) -> tuple[IPv4Address, ...]:
-    """The ``addresses`` that have one of the ``records`` from this host; all if there is none."""
+    """The ``addresses`` that are on ``host``, according to the name's ``records``; all if none is there."""
     candidates, local = tuple(addresses), {key.ip for key in records if key.origin == host}
     return tuple(address for address in candidates if address in local) or candidates

@@ -1,7 +1,8 @@
-"""Answers each container's DNS queries with only the names that it may see. Its *view* is the set of networks
-that it is on.
+"""Answers each container's DNS queries with only the names that it may see.
 
-The methods that take a query call the client's ``Resolver``; ``client`` is its packed source address.
+A container's *view* (``visible.View``) describes its networks, and all else that decides its answers.
+Containers with equal views share one ``Resolver``. The methods that take a query find that resolver by
+``client``, the packed source address, and implement ``resolver.AnswersBeforeOthers``.
 """
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -20,7 +21,7 @@ _IPV4_SIZE = 4
 
 
 class _Waiting(Resolver):
-    """Answers nothing yet."""
+    """The resolver before the views are known: every query waits."""
 
     def answer_udp(self, _query: bytes, _client: bytes = b"") -> Verdict:
         return Verdict.WAIT
@@ -41,15 +42,15 @@ class NetworkAnswers:
         self._nameserver, self._ttl, self._rng, self._first = nameserver, ttl, rng, first
         self._isolated: frozenset[IPv4Network] = frozenset()
         self._resolvers: WeakValueDictionary[View, Resolver] = WeakValueDictionary()
-        """A resolver lasts as long as a client has its view."""
+        """The references are weak, so a resolver is dropped when no client has its view any more."""
         self._by_client: dict[bytes, Resolver] = {}
         self.view_listeners: list[Callable[[bytes | None], None]] = []
-        """Called with each client whose view has changed; with None if that of any client may have."""
-        self._names = self._visible(View())
-        self._default = self._resolver(View())
+        """Called with each client whose view has changed, or with None if all views may have changed."""
+        self._names = self._visible(View())  # only for ``is_isolated``
+        self._default = self._resolver(View())  # for the clients that are not in ``_by_client``
 
     def wait_for_views(self) -> None:
-        """Let all queries wait until ``set_views``: the answer for the wrong networks would be wrong."""
+        """Let all queries wait until ``set_views``. Earlier, a client could get the wrong network's names."""
         self._default = _Waiting(self._nameserver, self._ttl, self._rng)
 
     def set_views(self, isolated: Iterable[IPv4Network], clients: Mapping[IPv4Address, View]) -> None:
@@ -62,7 +63,8 @@ class NetworkAnswers:
         before, self._default = self._default, self._resolver(View())
         if before is not self._default:
             self._view_changed(None)
-        self.update_views({**dict.fromkeys(map(IPv4Address, self._by_client)), **clients})
+        without_views = dict.fromkeys(map(IPv4Address, self._by_client))  # resets the clients that are gone
+        self.update_views({**without_views, **clients})
 
     def update_views(self, clients: Mapping[IPv4Address, View | None]) -> None:
         """Set the views of some containers by address; None: the view of the shared network."""
@@ -79,7 +81,7 @@ class NetworkAnswers:
             listener(client)
 
     def basis(self, name: bytes, client: bytes) -> Basis:
-        """Only after ``set_views``."""
+        """What the client's answer for this name depends on. Call it only after ``set_views``."""
         return self._by_client.get(client, self._default).basis(name)
 
     def answer_udp(self, query: bytes, client: bytes) -> bytes | Verdict:
@@ -93,8 +95,10 @@ class NetworkAnswers:
         return Verdict.WAIT if needs_view and self._lacks_view(client) else result
 
     def _lacks_view(self, client: bytes) -> bool:
-        """Whether the client is on an isolated network, and its view is not known yet. Its queries are then
-        not forwarded, as its networks may be internal, and ``nearest.`` names are not denied.
+        """Whether the client is on an isolated network, and its view is not known yet.
+
+        Two kinds of its queries then wait. A query to forward waits because the client's networks may be
+        internal. A query for ``nearest.NAME`` waits because it would wrongly get NXDOMAIN.
         """
         is_new = client not in self._by_client and len(client) == _IPV4_SIZE
         return is_new and self._names.is_isolated(int.from_bytes(client))

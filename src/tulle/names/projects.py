@@ -27,10 +27,11 @@ class Project(msgspec.Struct, frozen=True):
         return bool(self.name) and self.name in map(directory.project_of, directory.at(address))
 
     def excludes(self, directory: Directory, address: int) -> bool:
-        """Whether an engine has started a container outside this project at the address.
+        """Whether an engine has started the container at this address, and it is not in this project.
 
-        Names that a user has chosen with ``attach`` or ``dns add`` come without a truncated ID, and apply to
-        all projects. A container whose record has not arrived yet is excluded.
+        Engines' containers are recognized by the truncated ID among their names. Names that a user has chosen
+        with ``attach`` or ``dns add`` come without one, and stay visible to all projects. A container is also
+        excluded while its container record, which tells its project, has not arrived yet.
         """
         hostnames = (when_ready(key.hostname.lower()) for key in directory.at(address))
         return not self.includes(directory, address) and any(map(is_truncated_id, hostnames))

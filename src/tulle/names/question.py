@@ -1,8 +1,11 @@
-"""Parses the question of a DNS query.
+"""Parses the question of a DNS query, and builds error replies.
 
 Nearly every query has the same form: a plain header, one question, perhaps an EDNS record. ``parse_usual``
 parses this form by hand, because a complete DNS parser takes ten times as long as the rest of an answer.
 ``parse_any`` parses all other queries with dnspython, which tells unusual queries from invalid queries.
+
+The header's bytes (RFC 1035, 4.1.1) are: 0-1 the id, 2-3 the flags, which end with the 4 bits of the error
+code, 4-5 the number of questions, and 6-11 the numbers of answer, authority and additional records.
 """
 
 import struct
@@ -22,7 +25,7 @@ PLAIN_UDP = 512
 """Size of an answer that every client accepts."""
 
 MAX_UDP_SIZE = 4096
-"""Largest answer that we send, and size that we announce, whatever a client offers."""
+"""Limit for our answers over UDP, even if a client offers more. Our EDNS record announces this size."""
 
 _RD, _CD, _AD = int(dns.flags.RD), int(dns.flags.CD), int(dns.flags.AD)
 _COPIED = _RD | _CD
@@ -62,7 +65,7 @@ _PLAIN_HEADERS = {
     for other in (0, _AD)
     for edns in (False, True)
 }
-"""Each usual header after its id, with the flags to copy, and whether an EDNS record follows."""
+"""Maps each usual header, without its id, to the flags to copy and whether an EDNS record follows."""
 
 
 def parse(query: bytes) -> Question:
@@ -100,7 +103,8 @@ def parse_usual(query: bytes) -> Question | None:
 
 
 def _read_edns(query: bytes, at: int) -> tuple[int, bytes] | None:
-    """The client's size limit and our record in return; None unless there is one EDNS record of version 0.
+    """The client's size limit, and the EDNS record for our answer. None unless the query ends with one EDNS
+    record of version 0, which begins at offset ``at``.
 
     Options are ignored: none of them changes our answers.
     """
@@ -118,7 +122,7 @@ def _udp_size(offered: int) -> int:
 
 
 def _edns_record(dnssec_ok: int) -> bytes:
-    """Our EDNS record. The only flag (DNSSEC OK) must be copied."""
+    """The EDNS record for our answer. It must repeat the query's flag DNSSEC OK."""
     return b"%b%b\0\0%c\0\0\0" % (_EDNS_START, MAX_UDP_SIZE.to_bytes(2, "big"), 0x80 if dnssec_ok else 0)
 
 
@@ -151,10 +155,10 @@ def parse_any(query: bytes) -> Question:
 
 
 def bare_error(query: bytes, rcode: int) -> bytes:
-    """An error answer: the header, an EDNS record if the query has one (RFC 6891) and, if it can be parsed,
-    the question, without which clients ignore the answer.
+    """An error answer without records. ``query`` must have at least a header.
 
-    ``query`` has at least a header.
+    The answer repeats the question if that can be parsed, because clients ignore an answer without it. It has
+    an EDNS record if the query has one (RFC 6891).
     """
     return _bare_error(query, rcode, _edns_for(query))
 
@@ -179,9 +183,10 @@ def _edns_for(message: bytes) -> bytes:
 
 
 def answer_to(query: bytes, reply: bytes) -> bytes:
-    """Another server's reply, with the id of ``query``. An error without a question gets the query's.
+    """Make another server's ``reply`` fit the client's ``query``, by giving it the query's id.
 
-    It does not get a missing EDNS record, whose absence tells the client to ask without EDNS.
+    If the reply is an error without a question, the query's question is added. A missing EDNS record is not
+    added, because its absence tells the client to ask again without EDNS.
     """
     if reply[4:6] == b"\0\0" and reply[3] & 15:  # no question, and an error code
         return _bare_error(query, reply[3] & 15, _edns_for(reply))
@@ -202,7 +207,7 @@ def _section(query: bytes) -> bytes:
 def is_single_label(query: bytes) -> bool:
     """Whether a query asks for a name without dots."""
     section = _section(query)
-    return section != b"" and len(section) == section[0] + 6  # length, zero, type, class
+    return section != b"" and len(section) == section[0] + 6  # 6: length byte, final zero, type, class
 
 
 def question_name(query: bytes) -> bytes:
@@ -216,7 +221,9 @@ def question_type(query: bytes) -> int:
 
 
 def truncate(reply: bytes, size: int) -> bytes:
-    """A reply that fits into ``size`` bytes: a longer one keeps its question and EDNS, with the flag TC."""
+    """The reply, if it fits into ``size`` bytes. Otherwise only its question and EDNS record, with the flag
+    TC, which tells the client to ask over TCP.
+    """
     if len(reply) <= size:
         return reply
     edns = _edns_for(reply)

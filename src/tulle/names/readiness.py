@@ -4,7 +4,7 @@ from enum import StrEnum
 
 
 class Readiness(StrEnum):
-    """Best first. Among the replicas of a service, only those with the best value get new connections."""
+    """The ranks, best first. Only a service's replicas with the best rank get new connections."""
 
     READY = "ready"
     DRAINED = "drained"

@@ -17,7 +17,9 @@ from tulle.names.hostname import UNHEALTHY
 
 
 class RecordTable:
-    """Indexes the entries by key, by origin and, for the live entries of ``peer``, by container."""
+    """Indexes the entries by key and by origin. The live entries of ``peer``, this host, are also indexed by
+    container.
+    """
 
     def __init__(self, peer: PeerName, domain: str) -> None:
         self.peer = peer
@@ -25,8 +27,7 @@ class RecordTable:
         self.entries: dict[Key, Entry] = {}
         self.digest = NamesDigest()
         self.not_ready: dict[Key, None] = {}
-        """The live keys of this host's containers that are not ready: their names begin with ``_unhealthy``.
-        """
+        """This host's live keys whose names begin with ``_unhealthy``, as an ordered set."""
         self._of_origin: defaultdict[PeerName, dict[Key, None]] = defaultdict(dict)
         self._of_container: defaultdict[str, dict[Key, None]] = defaultdict(dict)
 
@@ -71,9 +72,9 @@ class RecordTable:
     def matching(
         self, container: str | None, name: bytes | None, address: IPv4Address | None
     ) -> Iterable[Key]:
-        """Candidates for keys of this host that match, as few as the indexes allow.
+        """The live keys that match the first argument that is not None; this host's keys if all are None.
 
-        ``name`` is in wire form; None matches everything.
+        The caller must still check the other arguments, and the origin. ``name`` is in wire form.
         """
         if container is not None:
             return self.of_container(container)

@@ -1,8 +1,9 @@
 """Builds DNS answers.
 
-The records refer to the name in the question (``c0 0c``). So they are the same for all queries, whatever the
-case of the name, and the records of a name's addresses are built once. Answers lack their first two bytes,
-the query's id, which the caller prepends.
+A record does not spell out its name, but has a compression pointer to the name in the question
+(``_ASKED_NAME``). So it fits every query for that name, in upper or lower case, and is built only once.
+
+Answers lack their first two bytes, the query's id, which the caller prepends.
 """
 
 import struct
@@ -49,7 +50,8 @@ class Addresses:
         """Bytes of one record."""
         self._rng = rng
         self._doubled = b""  # the shuffled records twice, so that each rotation is one slice
-        self._end = self._next = self.count * self.record  # ``_next``: the offset of the next rotation
+        self._end = self.count * self.record  # the bytes of all records
+        self._next = self._end  # the offset of the next rotation in ``_doubled``; at ``_end``, shuffle first
 
     def next_records(self, size: int) -> bytes:
         """The records in their next order, limited to ``size`` bytes."""
@@ -106,8 +108,8 @@ class Replies:
     def no_data(self, question: Question, inside: bool) -> bytes:
         """The name exists, but has no record of this type. ``inside``: the name as asked is in our domain.
 
-        Answers in our domain include the SOA record, which tells resolvers how long to cache them. A single
-        label or an address is in no domain of ours, so there is none.
+        Answers in our domain include the SOA record, which tells resolvers how long to cache them. Answers
+        for a single label or a reverse lookup have no SOA record, because these names are not in our domain.
         """
         if inside:
             return _head(question, _AUTHORITATIVE, authority=1) + self._soa(question) + question.edns

@@ -17,20 +17,24 @@ def short_name(name: str, domain: str, network: str = "") -> str:
 
 
 def qualified_name(name: str, network: str, in_dns: Iterable[str]) -> str:
-    """``db.shop_default`` for ``db``, if the container has that DNS name; otherwise ""."""
+    """``db.shop_default`` for ``db`` on that network; "" unless ``in_dns``, the container's registered names,
+    has that name.
+    """
     qualified = f"{name}.{zone_of(network)}".lower()
     registered = (complete.lower().removeprefix(f"{UNHEALTHY}.") for complete in in_dns)
     return qualified if any(complete.startswith(f"{qualified}.") for complete in registered) else ""
 
 
 def truncated_id(ident: str) -> str:
-    """The id of a container; for an engine's container, the id's first characters, as engines show it."""
+    """A container's id for display: the first 12 characters of an engine's id, and any other id in full."""
     return ident[:12] if is_engine_id(ident) else ident
 
 
 def container_name(
     ident: str, in_engine: str, in_dns: Sequence[str], domain: str = "", network: str = ""
 ) -> str:
-    """The display name of a container: its name in its engine, or else its DNS name, or else its id."""
+    """The display name of a container: its name in its engine (``in_engine``), or else the first of its DNS
+    names (``in_dns``), or else its id (``ident``).
+    """
     first = short_name(in_dns[0], domain, network) if in_dns else ""
     return in_engine or first or truncated_id(ident).removeprefix("netns:")

@@ -16,23 +16,23 @@ KIND = "host-names"
 Address = Annotated[int, msgspec.Meta(ge=0, lt=1 << 32)]
 
 _PAUSE, _PAUSE_PER_NAME = 1.0, 0.005
-"""Minimum seconds between two updates. Each reads all names, so large clusters save less often."""
+"""The pause between two updates, in seconds: a fixed part, and a part for each name. An update reads all
+names, so large clusters save less often.
+"""
 
 
 class SavedHost(msgspec.Struct, omit_defaults=True):
-    """The stored DNS records of one remote host. ``names``: rows of name, container id, IPv4 address and
-    version. ``ipv6``: the IPv4 addresses whose containers also have IPv6.
+    """The stored DNS records of one remote host.
 
-    The other fields are set only when the local daemon stops cleanly while these names resolve. ``stopped``:
-    the local wall clock at that stop. If the next daemon starts soon after, it resolves the names
-    immediately. ``failed``: frames did not reach the remote host then, so the next daemon too prefers
-    containers elsewhere.
+    ``stopped`` and ``failed`` are set only if the local daemon stops cleanly while these names resolve. If
+    the next daemon starts soon after ``stopped``, it resolves the names immediately. If the host had
+    ``failed``, that daemon keeps preferring containers on other hosts.
     """
 
-    names: list[tuple[str, str, Address, int]]
-    ipv6: frozenset[int] = frozenset()
-    stopped: float | None = None
-    failed: bool = False
+    names: list[tuple[str, str, Address, int]]  # name, container id, IPv4 address, version
+    ipv6: frozenset[int] = frozenset()  # the IPv4 addresses whose containers also have IPv6
+    stopped: float | None = None  # the local wall clock when the local daemon stopped
+    failed: bool = False  # frames did not reach the remote host at that time
 
     @classmethod
     def of(cls, entries: Iterable[Entry], ipv6: frozenset[int]) -> Self:
@@ -59,7 +59,8 @@ class Snapshot:
 
     def __init__(self, records: Iterable[tuple[str, str, bytes]]) -> None:
         self.is_enabled = False
-        """Set by the daemon at its start, and cleared after the final update, which must not be overwritten.
+        """Whether to save. The daemon sets it at its start. It is cleared after the update at the daemon's
+        stop, so that no later update overwrites ``SavedHost.stopped``.
         """
         self._on_disk = {(kind, key): value for kind, key, value in records}
         self._generation, self._paused_until = -1, -math.inf

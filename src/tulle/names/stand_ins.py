@@ -1,8 +1,9 @@
-"""Names of containers that are not ready, for peers that only know plain names.
+"""Keeps containers that are not ready resolvable for Weave Net peers.
 
-A container that is not ready is called ``_unhealthy.web`` (see ``catalog``). Weave Net
-looks for ``web`` alone. So while no ready container is called ``web``, its host also registers this
-plain name for it: a *stand-in*. Current peers recognize a stand-in by the ``_unhealthy`` record beside it.
+A container that is not ready has the *marked* name ``_unhealthy.web`` (see ``catalog``). Weave Net looks only
+for the *plain* name ``web``. So while no ready container is called ``web``, the container's host also
+registers the plain name for it: a *stand-in*. tulle peers recognize a stand-in by the container's marked
+record beside it.
 """
 
 from tulle.names.catalog import when_not_ready, when_ready
@@ -32,24 +33,25 @@ class StandIns:
 
     def __init__(self, state: RecordTable) -> None:
         self._state = state
-        self._generation = -1
+        self._generation = -1  # the directory's change counter at the last update
 
     @property
     def due(self) -> bool:
-        """Whether names have changed, and a container here is not ready."""
+        """Whether to check the stand-ins again: names have changed, and a local container is not ready."""
         return bool(self._state.not_ready) and self._generation != self._state.directory.generation
 
     def missing_and_unneeded(self) -> tuple[list[Key], list[Key]]:
-        """The plain names to add, and the names to remove because a ready container has them."""
+        """The stand-ins to add, and the stand-ins to remove because a ready container has their name."""
         directory = self._state.directory
         missing, unneeded = [], []
         for key in self._state.not_ready:
-            known = plain(key)
-            named = directory.named(wire_form(known.hostname))
-            if any(not stands_in(other, directory) for other in named):
-                unneeded += [known] if known in named else []
-            elif known not in named:
-                missing.append(known)
+            stand_in = plain(key)
+            named = directory.named(wire_form(stand_in.hostname))
+            has_ready_container = any(not stands_in(other, directory) for other in named)
+            if has_ready_container and stand_in in named:
+                unneeded.append(stand_in)
+            elif not has_ready_container and stand_in not in named:
+                missing.append(stand_in)
         return missing, unneeded
 
     def updated(self) -> None:

@@ -5,7 +5,8 @@ The set must cover every name that ``resolver`` may answer or hold back. A needl
 through the daemon; a missing one would hide a container. For example, the network ``shop`` adds ``shop`` for
 ``db.shop``, and the alias ``api.example.com`` adds itself. Suffixes are in DNS wire form.
 
-A name without any of them is external, unless it is a single label or begins with ``tasks`` or ``nearest``.
+A name without any of these suffixes is external, and skips the daemon. The exceptions are single labels, and
+names that begin with ``tasks`` or ``nearest``.
 """
 
 from collections.abc import Iterable, Set
@@ -15,11 +16,15 @@ from tulle.names.visible import View
 
 _UNHEALTHY = wire_form(UNHEALTHY)
 _ALWAYS = "tulle", "dns.podman", "in-addr.arpa", "ip6.arpa"
+"""The shared network's name, Podman's domain, and reverse lookups."""
 _PRIVATE = "internal", "local", "localhost", "localdomain", "lan", "test", "docker"
-"""Top-level domains that are not in public DNS. They always pass the daemon, because a client may be polling
-for an alias in them that appears while this daemon is down."""
+"""Top-level domains that are not in public DNS. Queries in them always go to the daemon, because a client may
+be polling for an alias there that another host creates while this daemon is down.
+"""
 _NUMBERED = frozenset(b"%d\0" % digit for digit in range(10))
-"""The same for names such as ``web.1``. These suffixes have no length byte, so they also match ``web.21``."""
+"""Names that end in a digit, such as ``web.1``, also always go to the daemon. These suffixes have no length
+byte, so they match ``web.21`` too.
+"""
 
 
 def of_domains(domains: Iterable[str]) -> set[bytes]:
@@ -28,33 +33,31 @@ def of_domains(domains: Iterable[str]) -> set[bytes]:
 
 
 def of_cluster(domain: str, zones: Iterable[str]) -> set[bytes]:
-    """The suffixes that all containers need: the cluster's domain, its networks' ``zones``, and
-    fixed ones.
+    """The suffixes that all containers need: the cluster's domain, the DNS labels of its networks
+    (``zones``), and the constants above.
     """
     return of_domains([domain, *_ALWAYS, *_PRIVATE, *zones]) | _NUMBERED
 
 
 def of_view(view: View) -> set[bytes]:
-    """The suffixes that one container needs: its networks, and its Docker ``links`` aliases that
-    have dots.
-    """
+    """The suffixes that one container needs: its networks, and its ``--link`` aliases that have dots."""
     networks = [name for zone in view.zones for name in (zone.label, zone.name)]
     return of_domains([*networks, *(alias for alias, _ in view.links if "." in alias)])
 
 
 def of_name(registered: bytes, domain: bytes, known: Set[bytes]) -> set[bytes]:
-    """The suffixes that one registered name needs: its spellings with dots, ready or not, unless their last
-    label is a ``known`` suffix already.
+    """The suffixes that one registered name needs: each spelling with dots by which a client can ask for it.
 
     Clients can omit the domain, and also the label before it, which may be a network. So ``a.b.c.DOMAIN``
-    needs ``a.b.c`` unless ``c`` is known, and ``a.b`` unless ``b`` is known.
+    needs ``a.b.c`` and ``a.b``. A spelling is left out if its last label is a ``known`` suffix already.
+    ``_unhealthy.NAME`` also needs the suffixes of ``NAME``.
     """
     if registered == domain or not is_inside(registered, domain):
         return set()
     name, forms = registered[: -len(domain)] + b"\0", set()
     if name.startswith(_UNHEALTHY):
         forms = of_name(registered.removeprefix(_UNHEALTHY), domain, known)
-    for _ in range(2):
+    for _ in range(2):  # without the domain, and then without the network too
         if not (endings := parents(name, b"\0")):  # a single label needs no suffix
             break
         if endings[-1] not in known:  # the last label

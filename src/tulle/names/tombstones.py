@@ -3,12 +3,13 @@
 A tombstone must outlive every copy of the record that it removed. Its age is counted from its arrival at this
 peer, so no wall clock matters.
 
-It is sent to other peers for ``SPREAD_FOR``. After that it is ``silent``: it still prevents the record from
-coming back, but only a peer that sends an old copy of the record receives it. Without the silent phase
-tombstones would never disappear: a peer that forgot one would take a neighbour's later copy for a new
-tombstone.
+A tombstone is gossiped until it is ``SPREAD_FOR`` seconds old. Then it is *silent* until the age of
+``KEPT_FOR``: it still prevents the record from coming back, but is sent only to a peer that gossips an old
+copy of the record. Without the silent phase, tombstones would never disappear: a peer that has forgotten a
+tombstone would get it back from a neighbour that received it later, and count its age from zero again.
 
-If every peer has forgotten it, a peer that returns with an old copy is corrected by the origin of the record.
+A peer may return with an old copy after all others have forgotten the tombstone. The host that had registered
+the record then removes it again.
 """
 
 import math
@@ -47,15 +48,15 @@ class Tombstones:
         self._spreading[key] = now.mono + SPREAD_FOR
 
     def remove(self, key: Key) -> None:
-        for clocks in (self._spreading, self._silent, self._restored):
-            clocks.pop(key, None)
+        for phase in (self._spreading, self._silent, self._restored):
+            phase.pop(key, None)
 
     def newest_first(self) -> Iterator[Key]:
         """All of them, by the time of their arrival here."""
         return chain(reversed(self._spreading), reversed(self._silent), reversed(self._restored))
 
     def beyond(self, limit: int) -> list[Key]:
-        """The oldest tombstones that exceed this number."""
+        """The oldest tombstones, which the caller must drop so that only ``limit`` remain."""
         return list(islice(chain(self._silent, self._spreading), max(0, len(self) - limit)))
 
     def expired(self, now: Instant) -> list[Key]:
@@ -73,9 +74,9 @@ class Tombstones:
         """When ``expired`` has something to do, on the monotonic clock."""
         if self._restored:
             return -math.inf
-        running = (clocks for clocks in (self._spreading, self._silent) if clocks)
-        return min((next(iter(clocks.values())) for clocks in running), default=math.inf)
+        phases = (deadlines for deadlines in (self._spreading, self._silent) if deadlines)
+        return min((next(iter(deadlines.values())) for deadlines in phases), default=math.inf)
 
 
-def _due(clocks: dict[Key, float], now: Instant) -> list[Key]:
-    return [key for key, _ in takewhile(lambda clock: clock[1] <= now.mono, clocks.items())]
+def _due(deadlines: dict[Key, float], now: Instant) -> list[Key]:
+    return [key for key, _ in takewhile(lambda item: item[1] <= now.mono, deadlines.items())]

@@ -1,6 +1,7 @@
 """Tracks the new DNS names that must not be gossiped yet, because they are not on disk.
 
-Removals do not wait: if a crash loses one, it is repeated, because the container is gone.
+Removals do not wait. If a crash loses one, the next daemon finds the container gone, and removes its names
+again.
 """
 
 from tulle.names.entry import Entry, Key
@@ -10,15 +11,14 @@ class UnsavedEntries:
     """The names that have to wait; ``key in unsaved`` checks one."""
 
     def __init__(self) -> None:
-        self._new: set[Key] = set()
-        self._collected: set[Key] = set()
-        """The keys whose write is in progress. Those in ``_new`` have not been handed to the writer yet."""
+        self._new: set[Key] = set()  # not handed to the writer yet
+        self._collected: set[Key] = set()  # being written
 
     def __contains__(self, key: object) -> bool:
         return key in self._new or key in self._collected
 
     def add(self, entry: Entry) -> None:
-        """An entry has to be written."""
+        """An entry has changed. A live entry waits for the next write, and a tombstone ends the wait."""
         self._collected.discard(entry.key)
         if entry.live:
             self._new.add(entry.key)

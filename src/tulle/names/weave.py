@@ -1,8 +1,8 @@
 """Encodes and decodes DNS records in Weave Net's format.
 
 Weave Net's process exits when a message has a key twice (``checkAndPanic`` in Weave Net 2.8's
-nameserver/entry.go). It keeps entries sorted, and version 2.8 also sorts those that it receives. So
-``encode`` takes a mapping, in which keys are unique, and sorts it.
+nameserver/entry.go). Weave Net also keeps its entries sorted, and version 2.8 sorts the entries that it
+receives. So ``encode`` takes a mapping, in which keys are unique, and sorts it.
 """
 
 from collections.abc import Iterable, Mapping
@@ -28,12 +28,16 @@ _MESSAGE = gob.Struct("GossipData", (("Timestamp", gob.INT), ("Entries", gob.Sli
 
 MAX_ADDRESS = 0xFFFFFFFF
 MAX_NAME_LENGTH, MAX_CONTAINER_LENGTH = 255, 1024
-"""Characters of a host name in DNS (RFC 1035, 2.3.4), and of a container's id: more than tulle accepts."""
+"""Limits for received entries, in characters: of a DNS name (RFC 1035, 2.3.4), and of a container's id. Both
+are above the limits for tulle's own names.
+"""
 
 MAX_CHARACTERS = 2_400_000
-"""The limit for all entries of a message together. In UTF-8, that is less than the mesh's 10 MiB."""
+"""Limit for the characters of all entries in one message. Even at 4 bytes each in UTF-8, they stay below the
+mesh's limit of 10 MiB.
+"""
 
-_OTHER_FIELDS = 50  # the characters that count for the numbers of each entry
+_OTHER_FIELDS = 50  # an allowance, in characters, for the numeric fields of each entry
 
 
 class NamesMessage(NamedTuple):
@@ -49,7 +53,7 @@ def encode(timestamp: int, entries: Mapping[Key, Entry]) -> bytes:
 
 
 def encode_parts(timestamp: int, entries: Iterable[Entry]) -> list[bytes]:
-    """Messages with these entries, whose keys are unique. All fit into the messages of a mesh."""
+    """Encode entries, whose keys must be unique, as several messages if they exceed ``MAX_CHARACTERS``."""
     parts: list[dict[Key, Entry]] = []
     room = 0
     for entry in entries:
