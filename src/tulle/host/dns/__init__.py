@@ -2,9 +2,10 @@
 *redirection* is a set of nftables rules in each container that sends its queries to tulle's DNS server;
 ``redirect_rules`` explains it, with its lease, scope and passthrough.
 
-It writes the nftables table ``tulle-dns`` inside containers, resolv.conf of named network namespaces, and the
-bridge's settings in systemd-resolved. A query reaches only a server that the container could ask by itself,
-and without a daemon, containers use their own servers again.
+This package writes the nftables table ``tulle-dns`` inside containers, resolv.conf of named network
+namespaces, and the bridge's settings in systemd-resolved. It has two invariants. A forwarded query reaches
+only a server that the container could ask by itself. Without a daemon, containers use their own servers
+again.
 
 - The server: ``server``, ``udp``, ``tcp``, ``kept_sockets``.
 - Forwarding: ``upstream``, ``exchange``, ``fair_queue``, ``docker_relay``.

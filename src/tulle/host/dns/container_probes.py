@@ -1,13 +1,15 @@
 """Checks from inside each container that its redirected DNS queries are answered.
 
-A firewall or a routing rule in a container, such as a VPN client's, can block them. The redirection is
-then suspended, so the container resolves what it would on a bridge, and `status` lists it. A probe takes the
-path of an application's query, even during a suspension, so the redirection resumes when that path works.
+A firewall or a routing rule in a container, such as a VPN client's, can block the redirected queries. So the
+daemon regularly enters each container, and sends a test query: a *probe*. After ``TRIES`` failed probes, the
+container's redirection is *suspended*: it then resolves only what it would on a Docker bridge, and `status`
+lists it. Probes are redirected even during a suspension, so the first probe that succeeds ends it.
 
-Some applications ask port 53 of the server directly, which the host's firewall can block for all containers.
-So each round has one more probe, to that port, from one container after another.
+Some applications send their queries directly to port 53 of tulle's server, and the host's firewall can block
+that port for all containers. So each round has one more probe, to that port. The containers take turns to
+send it.
 
-A container in the state ``REFUSED`` has opted out, and is not probed.
+A container in the state ``REFUSED`` has opted out of the redirection, and is not probed.
 """
 
 import asyncio
@@ -42,15 +44,17 @@ log = logging.getLogger(__name__)
 INTERVAL = 10.0
 """Seconds between two probes of a container."""
 SHORT_INTERVAL = 1.0
-"""The same after a failure, and for new containers."""
+"""Seconds between two probes of a container that is new, or whose last probe has failed."""
 NEW_FOR = 30.0
-"""Seconds for which a container of an engine is new. VPN clients set up their firewall when they start."""
+"""Seconds for which an engine's container is new. VPN clients set up their firewall soon after they start."""
 TRIES = 3
-"""Probes in a row that must fail."""
+"""Failed probes in a row after which the redirection is suspended."""
 URGENT_TRIES = 30
-"""Failures in a row until ``INTERVAL`` applies again. So a suspension ends with the outage that caused it."""
+"""Failed probes in a row after which ``INTERVAL`` applies again. Until then, the frequent probes end a
+suspension soon after the short outage that caused it.
+"""
 SAMPLE = 5
-"""Probes per round for all containers that cannot change their own firewall and routes. They take turns."""
+"""How many of the unprivileged containers are probed in one round: see ``_probe_sample``."""
 
 _WAITS = (0.02, 0.5)
 """Seconds before the first and the second check for replies. A probe without a reply has then failed."""
@@ -58,7 +62,9 @@ _BATCH = 100
 """Probes at a time, each with a socket."""
 _PORT_53_ID = b"53"  # the DNS id of the probe to port 53
 _AUTHORITATIVE = 4
-"""In the third byte of a reply. Another server, to which a firewall redirects queries, does not set it."""
+"""The flag AA, in the third byte of a reply. tulle sets it for its own domain. Another server, to which a
+firewall may have diverted the probe, does not.
+"""
 
 Probe = socket.socket | bool
 """The socket of a probe that waits for its reply, or whether it has succeeded."""
@@ -68,7 +74,7 @@ class _Probed(msgspec.Struct):
     """What is known of one container's network namespace."""
 
     endpoint: Endpoint
-    new_until: float = 0.0
+    new_until: float = 0.0  # on the monotonic clock, like ``probed_at``
     state: State | None = None  # None until its rules were read
     failures: int = 0  # failed probes in a row
     probed_at: float = 0.0
@@ -83,11 +89,14 @@ class _Probed(msgspec.Struct):
 
     @property
     def is_urgent(self) -> bool:
+        """Whether it is probed every ``SHORT_INTERVAL``."""
         return self.state is not State.REFUSED and (self.is_new or 0 < self.failures < URGENT_TRIES)
 
 
 class ContainerProbes:
-    """``ports`` are the server's sockets that receive the probes. ``name_of`` is for messages.
+    """Probes the containers of ``redirects`` in rounds, and suspends or resumes their redirection.
+
+    ``ports`` are the server's sockets that receive the probes. ``name_of`` names a container in messages.
 
     ``domain`` is the server's domain; None if it does not serve port 53. ``is_unprivileged``: whether a
     container is unable to change its own firewall and routes.
@@ -104,10 +113,12 @@ class ContainerProbes:
         self._redirects, self._ports, self._name_of = redirects, ports, name_of
         self._records: dict[str, _Probed] = {}  # by network namespace
         self._domain, self._is_unprivileged = domain, is_unprivileged
-        self._port_53_probes = self._port_53_failures = 0  # all probes, to take turns; failures in a row
+        self._port_53_probes = 0  # counts them, so that the containers take turns
+        self._port_53_failures = 0  # in a row
         self.has_full_table: Callable[[], bool] = bool
-        """Whether a full kernel table explains failed probes, so that no firewall is blamed."""
-        self._all_due = time.monotonic() + SHORT_INTERVAL  # the next full round; others probe only the urgent
+        """Whether a kernel table is full. That explains failed probes, so no firewall is blamed for them."""
+        # The time of the next full round. The rounds in between probe only the urgent containers.
+        self._all_due = time.monotonic() + SHORT_INTERVAL
         self._check = Check("the probes of DNS in containers", self._probe_due, debounce=SHORT_INTERVAL)
 
     async def run(self) -> None:
@@ -168,8 +179,13 @@ class ContainerProbes:
         return max(SHORT_INTERVAL, self._all_due - time.monotonic())
 
     async def _probe_sample(self, due: Sequence[_Probed]) -> None:
-        """Probe only a ``SAMPLE`` of the unprivileged containers, unless one fails. They can only be blocked
-        from outside, which mostly affects all of them."""
+        """Probe these containers, but only a ``SAMPLE`` of those that are unprivileged and were served so
+        far.
+
+        An unprivileged container can only be blocked from outside, and that usually affects all containers.
+        So the rest are probed only if a probe in the sample fails. The sample is those with the oldest
+        probes.
+        """
         required: list[_Probed] = []
         optional: list[_Probed] = []
         for record in sorted(due, key=lambda record: record.probed_at):
@@ -209,6 +225,7 @@ class ContainerProbes:
                 await self._reconcile(record)
 
     async def _probe_port_53(self, domain: str) -> None:
+        """Send one probe to port 53 of tulle's server, and report a problem after ``TRIES`` failures."""
         server = self._redirects.resolver
         if served := self.served():
             self._port_53_probes += 1
@@ -234,7 +251,8 @@ class ContainerProbes:
     async def _outcomes(
         self, targets: Sequence[tuple[Endpoint, IPv4Address | IPv6Address, bool]], query: bytes = PROBE
     ) -> list[bool | None]:
-        """Whether each probe was answered. None: unknown, for example if this daemon may have missed it.
+        """Send a probe to each target, and return whether each was answered. None means unknown: the probe
+        could not be sent, or this daemon's own server may have been too busy for it.
 
         A target is a container, the server to ask, and whether the container is new.
         """
@@ -257,6 +275,7 @@ class ContainerProbes:
         return [unanswered if isinstance(probe, socket.socket) else probe for probe in probes]
 
     async def _reconcile(self, record: _Probed) -> None:
+        """Suspend or resume the container's redirection, according to its last probes."""
         if record.failures:  # another process may have removed the rules
             record.state = await self._redirects.restore(record.endpoint)
         if record.state is State.ACTIVE and record.failures >= TRIES:
@@ -284,7 +303,10 @@ class ContainerProbes:
 def _send(
     endpoint: Endpoint, server: IPv4Address | IPv6Address, is_new: bool, query: bytes, sockets: ExitStack
 ) -> Probe | None:
-    """Send a probe from inside a container, in a new thread. None: that is not possible at the moment."""
+    """Send a probe from inside a container. Call it in a new thread, because it enters the namespace.
+
+    Returns None if the probe cannot be sent at the moment.
+    """
     family = socket.AF_INET if server.version == 4 else socket.AF_INET6
     try:
         with netns_lookup.inside(endpoint.container):
@@ -299,7 +321,7 @@ def _send(
         client.connect((str(server), PORT))
         client.send(query)
     except OSError as error:  # the container's firewall refuses it, or it has no route
-        is_port_53_probe = query != PROBE  # it counts as answered: a container may block that port itself
+        is_port_53_probe = query != PROBE  # a container may block port 53 itself, which is no failure
         return None if shortage(error) else is_port_53_probe
     return client
 
@@ -321,4 +343,4 @@ def _receive(client: socket.socket) -> Probe:
         return False
     if reply.startswith(_PORT_53_ID):
         return len(reply) > 2 and bool(reply[2] & _AUTHORITATIVE)
-    return reply == PROBE_REPLY  # otherwise another server has got the probe
+    return reply == PROBE_REPLY  # any other reply comes from another server

@@ -27,8 +27,8 @@ fewer dots than that.
 
 DOCKER_RESOLVER = IPv4Address("127.0.0.11")
 ALWAYS: Servers = frozenset({DOCKER_RESOLVER, IPv4Address("127.0.53.53")})
-"""The servers that count as listed in every container: Docker's resolver, which `docker network connect` can
-add at any time, and tulle's address on hosts.
+"""The servers that are treated as listed in every container: Docker's resolver, which `docker network
+connect` can add at any time, and the address at which tulle answers the host's processes.
 """
 
 PODMAN_DEFAULTS: Servers = frozenset(
@@ -36,13 +36,14 @@ PODMAN_DEFAULTS: Servers = frozenset(
 )
 """What Podman writes into resolv.conf if the host's file has only loopback addresses."""
 
-_FileId = tuple[int, int]
+_FileId = tuple[int, int]  # device and inode
 
 
 class Resolvers(NamedTuple):
     """What a container's resolv.conf says.
 
-    ``search``: the search domains, in wire form, under which tulle may answer with container names.
+    ``servers`` include ``ALWAYS``. ``search``: the search domains, in wire form, under which tulle may answer
+    with container names.
     """
 
     servers: Servers = frozenset()
@@ -50,16 +51,17 @@ class Resolvers(NamedTuple):
 
 
 def are_podman_defaults(servers: Servers) -> bool:
+    """Whether a container lists at least two servers of its own, and all are ``PODMAN_DEFAULTS``."""
     listed = servers - ALWAYS
     return len(listed) > 1 and listed <= PODMAN_DEFAULTS
 
 
 def read_servers(references: Iterable[str]) -> dict[str, Resolvers]:
-    """The resolv.conf contents of containers, by the reference to their network namespace. Blocking. Raises
+    """The ``Resolvers`` of containers, by the references to their network namespaces. Blocking. Raises
     OSError.
 
-    A container is left out if its servers cannot be known: it has no process with a file system of its own,
-    like a bare namespace, or an unreadable file.
+    A container is left out if its servers cannot be known. That happens if its file is unreadable, or if it
+    has no process with a file system of its own, like a namespace from `ip netns add`.
     """
     found = {}
     for reference, files in _read_files(references, with_host_root=False).items():
@@ -77,7 +79,9 @@ def read_search_domains(reference: str) -> Domains:
 
 
 def _search_domains(files: Collection[ResolvConf]) -> Domains:
-    """The first domain of each file, unless ``ndots:0`` makes applications try the plain name first."""
+    """The first search domain of each file. A file with ``ndots:0`` has none here, because its applications
+    try the plain name before any search domain.
+    """
     domains: Domains = {}
     if any(domain.startswith("svc.") for file in files for domain in file.search):
         return domains  # a Kubernetes pod: its short names belong to Services
@@ -90,7 +94,8 @@ def _search_domains(files: Collection[ResolvConf]) -> Domains:
 def _read_files(references: Iterable[str], with_host_root: bool) -> dict[str, list[ResolvConf | None]]:
     """For each container, the resolv.conf of each of its mount namespaces; None for an unreadable file.
 
-    ``with_host_root``: also of processes that see this host's files, as after `ip netns exec`.
+    Processes that have this host's root directory, as after `ip netns exec`, are ignored unless
+    ``with_host_root`` is set.
     """
     namespaces: dict[str, str] = {}
     for reference in references:
@@ -118,7 +123,7 @@ def _file_of(pid: str) -> list[ResolvConf | None]:
     """
     root = f"{PROCESSES}/{pid}/root"
     try:
-        # A link in a container's own file system could point to any file of this host.
+        # A symbolic link in a container's own file system could point to any file of this host.
         flags = 0 if _file_id(root) == _file_id("/") else os.O_NOFOLLOW
         text = read_text(f"{root}/etc/resolv.conf", flags)
     except FileNotFoundError, ProcessLookupError:
@@ -129,7 +134,7 @@ def _file_of(pid: str) -> list[ResolvConf | None]:
 
 
 _parse = lru_cache(maxsize=32)(resolv_conf.parse)
-"""Most containers have the same file."""
+"""Cached, because most containers have the same file."""
 
 
 def _destination(server: str) -> IPv4Address | IPv6Address:

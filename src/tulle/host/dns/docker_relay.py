@@ -1,7 +1,8 @@
 """Forwards queries for external names to Docker's resolver in a container: the most common queries of all.
 
 A socket and a task for each query would cost more than Docker's own work. So the queries of a container share
-one socket, and differ by their id. That needs no random ports, as the resolver is on the loopback.
+one socket inside it. Each gets a new DNS id, by which its reply is recognized. Random source ports, the usual
+protection against forged replies, are not needed, because the resolver is on the loopback.
 """
 
 import asyncio
@@ -22,8 +23,9 @@ from tulle.networks.endpoints import Container
 log = logging.getLogger(__name__)
 
 MAX_PENDING = 1024
-"""Queries of one container. Docker's resolver has the same limit (``maxConcurrent`` in moby 28's
-libnetwork/resolver.go)."""
+"""Limit for the pending queries of one container. Docker's resolver has the same limit (``maxConcurrent`` in
+moby 28's libnetwork/resolver.go).
+"""
 TIMEOUT = 15.0
 """Seconds after which a query is forgotten. Docker tries up to three servers, for 4 seconds each
 (``maxExtDNS`` and ``extIOTimeout`` in the same file)."""
@@ -49,7 +51,7 @@ class _Channel:
         self.container = container
         self.socket: socket.socket | None = None
         self.pending: dict[bytes, _Pending] = {}
-        self.in_use = True  # since the last sweep
+        self.in_use = True  # it has had a query since the last sweep
         self._last_id = 0
 
     def add(self, pending: _Pending) -> bytes:
@@ -63,7 +65,9 @@ class _Channel:
 
 
 class DockerRelay:
-    """``fallback`` gets the queries that cannot be forwarded here."""
+    """Has one ``_Channel`` for each container with recent queries. ``fallback`` is the regular, slower
+    forwarding. It gets the queries beyond ``MAX_PENDING``, and those of a socket that has failed.
+    """
 
     def __init__(self, fallback: Forward) -> None:
         self._fallback = fallback
@@ -75,7 +79,7 @@ class DockerRelay:
         return not any(channel.pending for channel in self._channels.values())
 
     def forward(self, container: Container, query: bytes, send: Send, client: Address) -> bytes | None:
-        """Like ``udp.Forward``, for a query of this container."""
+        """Forward a container's query; ``send`` gets the reply. Returns an error to send now, or None."""
         channel = self._channels.get(container)
         if channel is None:
             channel = self._channels[container] = _Channel(container)
@@ -91,7 +95,10 @@ class DockerRelay:
         await self._tasks.stop()
 
     async def _serve(self, channel: _Channel) -> None:
-        """Keep the socket open only while it is used, because it keeps an exited container's namespace."""
+        """Open the channel's socket, forget its old queries, and close it as soon as it is unused.
+
+        An open socket would keep an exited container's namespace alive.
+        """
         try:
             channel.socket = await netns_lookup.run_inside(channel.container, _connect)
             asyncio.get_running_loop().add_reader(channel.socket, self._receive, channel, channel.socket)
@@ -131,7 +138,7 @@ class DockerRelay:
                 return
 
     def _close(self, channel: _Channel) -> None:
-        """Pending queries go to the fallback, which explains errors to the client."""
+        """Close the channel. Its pending queries go to the fallback, which can send the client an error."""
         if self._channels.get(channel.container) is channel:
             del self._channels[channel.container]
         if channel.socket is not None:
@@ -156,7 +163,10 @@ def _connect() -> socket.socket:
 
 
 def _is_reply(reply: bytes, query: bytes) -> bool:
-    """A late reply can have the id of a newer query. Some errors have no question."""
+    """Whether the reply has the query's question, or none, like some errors.
+
+    The id alone is not enough, because a late reply can have the id of a newer query.
+    """
     end = query.find(0, HEADER) + 5  # after the name's last byte, the type and the class
     if reply[HEADER:end] == query[HEADER:end]:
         return True

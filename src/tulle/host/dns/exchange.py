@@ -1,7 +1,8 @@
 """Sends one DNS query to other servers, and receives the replies.
 
 Query and reply are forwarded unchanged except for the id. Each attempt has a random id and a random port, and
-accepts a reply only from that server, with that id and question. So a forged reply has to guess both.
+accepts a reply only from that server, with that id and question. So a forged reply has to guess the id and
+the port.
 
 An attempt over UDP is only a socket and a callback, because a task for each takes several times as long.
 """
@@ -26,7 +27,12 @@ _TRUNCATED = 0x02
 
 
 class Exchange:
-    """``tcp``: the client has asked over TCP. ``over_tcp``: ask the servers only over TCP (``use-vc``)."""
+    """The attempts for one query. ``ask`` starts an attempt, and ``next`` waits for the result of any.
+
+    ``port`` is the servers' port. ``tcp``: the client has asked over TCP, so it accepts long replies, and an
+    attempt with a truncated reply is repeated over TCP. ``over_tcp``: ask the servers only over TCP (the
+    option ``use-vc`` in resolv.conf).
+    """
 
     def __init__(self, query: bytes, port: int, tcp: bool, over_tcp: bool) -> None:
         self._query, self._port, self._allows_long_replies, self._over_tcp = query, port, tcp, over_tcp
@@ -35,8 +41,8 @@ class Exchange:
         self._loop = asyncio.get_running_loop()
         self._sockets: dict[socket.socket, str] = {}  # the attempts over UDP, with their servers
         self._tasks: dict[asyncio.Task[None], str] = {}  # the attempts over TCP
-        self._replies: deque[tuple[str, bytes | None]] = deque()
-        self._arrival: asyncio.Future[None] | None = None
+        self._replies: deque[tuple[str, bytes | None]] = deque()  # the results for ``next``
+        self._arrival: asyncio.Future[None] | None = None  # wakes ``next``
 
     def __enter__(self) -> Self:
         return self
@@ -72,7 +78,10 @@ class Exchange:
         self._loop.add_reader(udp_socket, self._receive, udp_socket, sent)
 
     async def next(self, until: float) -> tuple[str, bytes | None]:
-        """The next server and its reply, which is None if it is unreachable. ("", None) at ``until``."""
+        """Wait for the next result: a server and its reply, which is None if the server is unreachable.
+
+        Returns ("", None) if there is no result by ``until``, a time on the monotonic clock.
+        """
         if not self._replies:
             arrival = self._arrival = self._loop.create_future()
             timer = self._loop.call_at(until, self._wake)

@@ -2,9 +2,10 @@
 
 Queries of one container must not delay the queries of others. So containers take turns, and only a few
 queries start in one pass of the event loop, which leaves time for local answers. At the limit of pending
-queries, the container with the most loses its oldest one.
+queries, the container with the most queries loses its oldest query.
 
-Queries that may wait for other hosts have a ``HoldingQueue``, so that they never displace external queries.
+After the daemon's start, some queries must wait until other hosts have sent their names. These have a
+separate ``HoldingQueue``, so that they never displace queries for external names.
 """
 
 import asyncio
@@ -23,7 +24,7 @@ from tulle.host.sockets.client_limit import file_limit
 from tulle.names.question import bare_error
 
 MAX_PENDING = 1024
-"""Each pending query has a socket, so the limit is lower if this process may open few files."""
+"""Limit for the queries in one queue. Each needs a socket, so a low limit for open files reduces it."""
 REMEMBERED_FOR = 60.0
 """Seconds for which ``refusals`` reports a container after its last refused query."""
 
@@ -34,8 +35,8 @@ _STARTS_PER_PASS = 4
 class _Query(msgspec.Struct, eq=False):
     query: bytes
     send: Send
-    forward: Callable[[], Coroutine[Any, Any, None]]
-    task: asyncio.Task[None] | None = None
+    forward: Callable[[], Coroutine[Any, Any, None]]  # gets the reply, and sends it
+    task: asyncio.Task[None] | None = None  # runs ``forward``; None while the query waits for its turn
 
 
 class Refusals(NamedTuple):
@@ -93,15 +94,18 @@ class FairQueue:
         await self._tasks.stop()
 
     def _make_room(self, client: str) -> bool:
-        """Refuse the busiest client's oldest query. Returns False instead if ``client`` has its share."""
-        if len(self._pending.get(client, ())) * len(self._pending) >= self._count:  # an equal share, or more
+        """Refuse the busiest client's oldest query, to make room for a query of ``client``.
+
+        Returns False, and does nothing, if ``client`` itself has an equal share of the queue or more.
+        """
+        if len(self._pending.get(client, ())) * len(self._pending) >= self._count:
             return False
         busiest, query = self._drop_oldest()
         query.send(self._refuse(busiest, query.query))
         return True
 
     def _drop_oldest(self) -> tuple[str, _Query]:
-        """Drop the oldest query of the client with the most. Returns both."""
+        """Drop the oldest query of the client with the most queries. Returns that client and the query."""
         busiest = max(self._pending, key=lambda client: len(self._pending[client]))
         query = next(iter(self._pending[busiest]))
         if query.task is not None:
@@ -150,9 +154,11 @@ class FairQueue:
 
 
 class HoldingQueue(FairQueue):
-    """The queries that may wait for other hosts. It refuses none, because their names may exist.
+    """The queries that may wait for other hosts. This queue never answers with an error, because the queried
+    names may exist.
 
-    If it is full, an old query gets no reply. Its client has probably repeated it, or will do so.
+    If it is full, an old query is dropped without a reply. Its client has probably repeated it, or will do
+    so.
     """
 
     def _make_room(self, _client: str) -> bool:

@@ -1,9 +1,11 @@
 """Recognizes DNS servers that run in containers, such as Pi-hole.
 
-The queries that such a server (a *forwarder*) sends upstream must be told from the lookups of other processes
-in its container. Podman copies the host's servers into resolv.conf (``addResolvConf`` in Podman 5.8's
-libpod), so both may ask the same server. Only the process that has sent a query tells them apart. All
-functions work in the network namespace of the calling thread, and raise OSError.
+tulle must only relay the queries that such a server (a *forwarder*) sends upstream, but must answer the
+lookups of other processes in the same container. Podman copies the host's servers into resolv.conf
+(``addResolvConf`` in Podman 5.8's libpod), so both may ask the same server. So this module finds out which
+process has sent a query.
+
+All functions work in the network namespace of the calling thread, and raise OSError.
 """
 
 import os

@@ -1,5 +1,8 @@
 """Sends the packets that renew and end the lease of the containers' DNS redirection.
 
+Each container's nftables rules redirect its queries only while the daemon keeps renewing this lease. So a
+container returns to its own DNS servers when the daemon is gone.
+
 The packets are sent directly on each host-side veth, so no other host gets them, and no namespace has to be
 entered. The nftables rules in each container (``redirect_rules``) tell a renewal from an end by the
 destination port.
@@ -24,7 +27,9 @@ _BROADCAST, _BROADCAST_MAC = IPv4Address("255.255.255.255"), "ff:ff:ff:ff:ff:ff"
 
 class Lease:
     def __init__(self, resolver: IPv4Address, mac: str) -> None:
-        """``mac`` is the bridge's MAC address, or isolated containers would not get the packets."""
+        """``resolver`` and ``mac`` are the packets' source. ``mac`` must be the bridge's MAC address, because
+        containers on isolated networks would not get the packets otherwise.
+        """
         self._socket = socket.socket(socket.AF_PACKET, socket.SOCK_RAW | socket.SOCK_CLOEXEC, 0)
         self._socket.setblocking(False)
         # By this priority, the eBPF programs let the packets pass whatever the container's policy is.
@@ -54,6 +59,6 @@ def packet(resolver: IPv4Address, mac: str, port: int) -> bytes:
     udp = struct.pack("!HHHH", REDIRECTED_DNS, port, 8, 0)
     # The IPv4 header up to its checksum, with a TTL of 1.
     head = struct.pack("!BBHHHBB", 0x45, 0, 20 + len(udp), 0, 0, 1, socket.IPPROTO_UDP)
-    ends = resolver.packed + _BROADCAST.packed
+    addresses = resolver.packed + _BROADCAST.packed
     ethernet = mac_bytes(_BROADCAST_MAC + mac) + struct.pack("!H", _IPV4)
-    return ethernet + head + checksum(head + ends).to_bytes(2) + ends + udp
+    return ethernet + head + checksum(head + addresses).to_bytes(2) + addresses + udp

@@ -1,10 +1,11 @@
-"""Finds the server that a redirected DNS query was sent to, and opens a socket to it.
+"""Finds the server that a redirected DNS query was originally sent to, and opens a socket to that server.
 
-The kernel knows both sides of a redirected connection (conntrack). It is queried, and the socket opened, in
-the container's network namespace.
+The container's conntrack table has the destination from before the redirection. So the daemon opens two kinds
+of sockets in the container's network namespace: a netlink socket to read that table, and a socket for each
+forwarded query. These query sockets have a mark that exempts them from the redirection.
 
-The daemon's own sockets in a container have a mark that exempts them from the redirection. ``locate`` finds
-the tulle container with an address.
+``client`` is a query's source address and port, as the daemon has received it. ``locate`` finds the tulle
+container with an address.
 """
 
 import asyncio
@@ -33,10 +34,10 @@ _TIMEOUT = 5.0
 """Seconds for a TCP connection."""
 
 _MAX_THREADS = 4
-"""Containers that are entered at the same time."""
+"""Limit for the threads that are inside containers at the same time."""
 
 _MAX_SPARE = 32
-"""Sockets that are opened together for a busy container."""
+"""Limit for the sockets that one thread opens in advance for a busy container."""
 
 _KEPT_FOR = 0.5
 """Seconds without a query after which the sockets are closed."""
@@ -63,7 +64,7 @@ _NO_SERVER = frozenset(
 
 
 class Flow(NamedTuple):
-    """A query before its redirection."""
+    """A query's destination address and port, and its source port, before the redirection."""
 
     server: IPv4Address | IPv6Address
     port: int
@@ -77,7 +78,7 @@ class _OpenSockets:
         self.conntrack = conntrack
         self.spare: list[socket.socket] = []
         self.next_batch = 1  # how many sockets the next thread opens
-        self.in_use = True  # since the last ``_close_unused``
+        self.in_use = True  # it has had a query since the last ``_close_unused``
 
     def close(self) -> None:
         self.conntrack.close()
@@ -89,8 +90,10 @@ _Key = tuple[Container, socket.SocketKind]
 
 
 class OriginalServers:
-    """A thread has to enter the container to open a socket there. While the container keeps sending queries,
-    each thread opens twice as many sockets as the last, so busy containers need few threads.
+    """Connects to the original servers of redirected queries, and runs checks inside their containers.
+
+    To open a socket in a container, a thread has to enter it, which is slow. So sockets are opened in
+    advance. While the container keeps sending queries, each thread opens twice as many sockets as the last.
     """
 
     def __init__(self, resolver: IPv4Address | IPv6Address) -> None:
@@ -103,9 +106,10 @@ class OriginalServers:
     async def connect(
         self, container: Container, client: Address, kind: socket.SocketKind
     ) -> socket.socket | None:
-        """Connect to the server to which ``client`` had sent its query; None if that is ours.
+        """Connect to the server to which ``client`` had sent its query; None if that is tulle's own server.
 
-        Raises ConnectionRefusedError if it does not exist or has no route, and OSError and UserError.
+        Raises ConnectionRefusedError if the server does not exist or has no route, and OSError or UserError
+        for other failures.
         """
         sockets = await self._sockets_in((container, kind))
         made = sockets.spare.pop()
@@ -145,9 +149,11 @@ class OriginalServers:
         return await self._check(endpoint, lambda: _is_only_on_tulle(locate) and not has_dns_server())
 
     async def may_ask_host(self, endpoint: Endpoint, locate: Locate) -> bool:
-        """Whether a container is only on tulle networks, and could send a query to our server by itself.
+        """Whether the host's servers may answer for a container whose own server does not exist.
 
-        If its engine gives it a default route, that route must still exist.
+        That must not bypass a VPN or a firewall in the container. So the container must be only on tulle
+        networks, and be able to send a query to tulle's server by itself. If tulle has given it a default
+        route, it must still have one.
         """
 
         def check() -> bool:
@@ -166,6 +172,7 @@ class OriginalServers:
         return await self._check(endpoint, lambda: _is_only_on_tulle(locate))
 
     async def _check(self, endpoint: Endpoint, check: Callable[[], bool]) -> bool:
+        """Call ``check`` inside the container. Returns False after an error."""
         try:
             async with self._threads:
                 return await netns_lookup.run_inside(endpoint.container, check)
@@ -244,7 +251,11 @@ def unredirected_socket(version: int, kind: socket.SocketKind) -> socket.socket:
 def _original(
     conntrack: NetlinkSocket, resolver: IPv4Address | IPv6Address, client: Address, protocol: int
 ) -> Flow:
-    """The destination before redirection, found by the replies: they go from the resolver to the client."""
+    """Look up the query's conntrack entry, and return its original direction.
+
+    The daemon only knows the addresses after NAT. So it searches by the entry's reply direction, which goes
+    from ``resolver`` to ``client``.
+    """
     version = resolver.version
     source = attribute(_SOURCE[version], resolver.packed)
     ends = source + attribute(_DESTINATION[version], address_of(client).packed)

@@ -1,7 +1,10 @@
 """The routes that a container needs for the redirection of its DNS queries (``redirect_setup``).
 
-nftables can redirect only a packet that has a route. So queries without one get a *last-resort* route.
-Queries over IPv6 also need a route to the host's DNS server, and one for replies to ::1.
+nftables can redirect only a packet that has a route. A container may have none to the server in its
+resolv.conf, so it gets a *last-resort* route: a default route that only applies to port 53, after all other
+routes.
+
+Queries over IPv6 need two more routes: one to the host's DNS server, and one for replies to ::1.
 
 All functions work in the network namespace of the calling thread and raise OSError.
 """
@@ -52,8 +55,9 @@ class Interface(msgspec.Struct, frozen=True):
 def prepare_ipv6(interface: Interface) -> IPv6Address | None:
     """Make the host's DNS server reachable over IPv6, and return the container's source address for it.
 
-    None if the container does not use IPv6. Docker turns IPv6 off on all interfaces but its own. It is turned
-    on here if the container uses IPv6 on another interface, or has only IPv6 DNS servers.
+    Returns None if the container does not use IPv6. Docker turns IPv6 off on the interfaces that it has not
+    created, such as tulle's. This function turns it on if the container uses IPv6 on another interface, or
+    has only IPv6 DNS servers.
     """
     settings = f"ipv6/conf/{interface.name}"
     disabled = sysctl.read(f"{settings}/disable_ipv6")
@@ -79,15 +83,20 @@ def remove() -> None:
 
 
 def description() -> list[object]:
-    """What this module adds, for a fingerprint. Its ``repr`` must stay the same while the routes do."""
+    """The routes and rules of this module, for ``redirect_setup.fingerprint``, which hashes their ``repr``.
+
+    That ``repr`` must change only if the routes do.
+    """
     requests = [_loopback_route(0), *_routing_rules(0, socket.AF_INET), *_routing_rules(0, socket.AF_INET6)]
     return [NO_ROUTE, *(replace(request, attributes=tuple(request.attributes)) for request in requests)]
 
 
 def _loopback_route(kind: int, link: int | None = None) -> Request:
-    """Accept replies to ::1 from our interface, like ``route_localnet`` for IPv4.
+    """The route that accepts replies to ::1 from tulle's interface, like ``route_localnet`` does for IPv4.
 
-    That is safe, as the kernel drops packets that arrive with this address. The metric identifies the route.
+    It is safe, because the kernel drops packets that already have the destination ::1 when they arrive. Only
+    a reply to a redirected query gets that address later, from conntrack. The unusual metric identifies the
+    route for its removal.
     """
     flags = netlink.CREATE | netlink.REPLACE if kind == netlink.NEWROUTE else 0
     fields = {"family": socket.AF_INET6, "dst_len": 128, "table": netlink.LOCAL_TABLE, "type": netlink.LOCAL}
@@ -105,7 +114,9 @@ def _uses_ipv6() -> bool:
 
 
 def _has_only_ipv6_servers(resolv_conf: Path | None) -> bool:
-    """Whether all DNS servers in a container's file have IPv6 addresses. The file can be anything."""
+    """Whether all DNS servers in a container's file have IPv6 addresses. The container controls that file, so
+    no symbolic link is followed.
+    """
     if resolv_conf is None:
         return False
     try:
@@ -115,7 +126,7 @@ def _has_only_ipv6_servers(resolv_conf: Path | None) -> bool:
 
 
 def add_last_resort(interface: str, with_ipv6: bool) -> None:
-    """Send DNS queries that have no other route by ``interface``."""
+    """Route the DNS queries that have no other route through ``interface``."""
     index = socket.if_nametoindex(interface)
     with Rtnl() as rtnl:
         for family in _EVERYTHING if with_ipv6 else [socket.AF_INET]:
@@ -128,7 +139,8 @@ def add_last_resort(interface: str, with_ipv6: bool) -> None:
 def _add_with_loopback_source(rtnl: Rtnl, route: Request) -> bool:
     """Add the route with the source address ``NO_ROUTE``, so that only redirected queries get anywhere.
 
-    False if the loopback is down. Engines bring it up, so that is a namespace from ``ip netns add``.
+    Returns False if the kernel refuses that address because the loopback is down. Engines bring the loopback
+    up, so this happens only in a namespace from ``ip netns add``.
     """
     try:
         rtnl.send([netlink.extend_route(route, source=str(NO_ROUTE))])

@@ -11,11 +11,11 @@ for ``web`` to 127.0.0.11 passes these chains in the container:
 The redirection is a lease, so that it ends without a daemon. The chain ``lease`` sees arriving packets, and
 starts and stops two timers, which are nftables sets with one expiring element:
 
-- ``alive`` restarts with each renewal packet of the daemon. Queries are redirected.
-- ``grace`` replaces it when the daemon stops, or when the host refuses a query because the daemon has died.
-  Queries are still redirected, and the refusals are dropped, so clients retry until the next daemon answers.
-  The original server would deny the names of other hosts.
-- When neither runs, queries go to the original server. The chain ``nearest`` drops those for
+- ``alive`` restarts with each renewal packet of the daemon. While it runs, queries are redirected.
+- ``grace`` replaces ``alive`` when the daemon stops, or when the host refuses a query because the daemon has
+  died. Queries are still redirected, and the refusals are dropped, so clients retry until the next daemon
+  answers. That is better than asking the original server, which would deny the names of other hosts.
+- When neither runs, queries go to the original server. The chain ``nearest`` drops queries for
   ``nearest.LABEL``, which that server would resolve as a public domain.
 
 The daemon exempts queries from step 2 by filling three chains:
@@ -25,14 +25,15 @@ The daemon exempts queries from step 2 by filling three chains:
 - ``suspended``: all queries, while something in the container, such as a VPN client's firewall, blocks the
   redirected ones. The daemon's test queries (probes) are still redirected, to notice when that ends.
 
-The first query to a foreign server is redirected, too. So step 3 *verifies* that a query was meant for a
-resolver (the chain ``resolvers``). Any other query gets a source port in ``UNVERIFIED_PORTS``, which tells
-the daemon to look up its original destination.
+The first query to a foreign server is still redirected, because the daemon does not know that server yet. So
+step 3 *verifies* whether a query was meant for a resolver (the chain ``resolvers``). An unverified query gets
+a source port in ``UNVERIFIED_PORTS``, which tells the daemon to look up its original destination.
 
 NAT rules see only the first packet of a flow (``nf_nat_inet_fn`` in Linux's net/netfilter/nf_nat_core.c), and
-an application can draw the port of an earlier flow that conntrack still has. So redirected queries, the
-daemon's queries and all others are in three conntrack zones. Queries that pass through share the daemon's
-zone, so one socket can ask for both kinds of names.
+a new query can get the source port of an earlier flow that conntrack still has. It would then inherit that
+flow's NAT. To prevent this, redirected queries, the daemon's own queries and all other packets are in three
+separate conntrack zones. Queries that pass through use the daemon's zone, so one socket can ask for both
+external names and containers.
 """
 
 import enum
@@ -70,13 +71,14 @@ from tulle.names.nearest import NEAREST, NEAREST_LABEL
 TABLE = "tulle-dns"
 
 MARK = 0x74756F
-"""On packets of the daemon from inside containers, which are not redirected. They lose it when they leave the
-container."""
+"""The packet mark of the daemon's own queries from inside containers, which are not redirected. A packet
+loses the mark when it leaves the container.
+"""
 
 NO_ROUTE = IPv4Address("127.0.53.54")
-"""The source address of the last-resort route for DNS queries, without which a query to an unroutable server
-could not be redirected. It is a loopback address, so that such a query gets nowhere unless it is redirected.
-With the container's own address, the container's source routing would send it through the host.
+"""The source address of the last-resort route (``redirect_routes``), which lets a query to an unroutable
+server be redirected. It is a loopback address, so that such a query gets nowhere unless it is redirected.
+With the container's own address, the container's source routing would send the query through the host.
 """
 
 LEASE = 40
@@ -84,22 +86,28 @@ LEASE = 40
 
 UNVERIFIED_PORTS = range(61440, 65536)
 """The source ports that a query gets if the daemon has to check whether it was meant for a resolver. They are
-above the usual ephemeral ports. Other queries with such a port are checked needlessly."""
+above the usual ephemeral ports. A verified query that happens to have such a port only causes a needless
+check.
+"""
 
 MAX_FOREIGN = 64
-"""Foreign servers of one container. With so many, no query to an unknown server is redirected."""
+"""Limit for the foreign servers of one container. Once it is reached, only queries to the container's
+resolvers are redirected.
+"""
 
 _PROBE_QUESTION = bytes.fromhex("0001000000000000") + b"\5tulle\7invalid\0" + bytes.fromhex("00060001")
 PROBE = bytes.fromhex("74751140") + _PROBE_QUESTION
-"""The query of ``container_probes``. The rules know it by its id and a reserved flag. Its opcode is STATUS,
-which the resolver passes on without parsing it, whatever its domain and names are."""
+"""The test query of ``container_probes``. The rules recognize it by its id and a reserved flag. Its opcode is
+STATUS, so tulle's resolver does not parse or answer it, whichever domain and names it has.
+``RedirectedQueries`` replies with ``PROBE_REPLY``.
+"""
 PROBE_REPLY = bytes.fromhex("747595c0") + _PROBE_QUESTION
 
 RENEWED, ENDED = 9, 10
 """Destination ports of the packets that renew and end the lease. Nothing listens there."""
 
 _PLACEHOLDER = IPv6Address("fe80::6f77:6e20:6164:6472")
-"""Stands for the IPv6 address of a container in rules that are encoded once for all."""
+"""Stands for a container's IPv6 address, so that the rules are encoded only once. ``rules`` replaces it."""
 
 _LOOPBACK_IFINDEX = 1
 _DNS = 53
@@ -128,8 +136,8 @@ _OVER_UDP = (match(field("udp", "dport"), _DNS), match(transport(80, 8), 1))
 """Only queries that ask for recursion: resolvers that query authoritative servers are not redirected."""
 _PROBES = (match(field("udp", "dport"), _DNS), match(transport(64, 32), int.from_bytes(PROBE[:4])))
 _UNLESS_DNS = [match(field("th", "dport"), _DNS, "!="), RETURN]
-"""The first rule of both output chains, for the speed of all other traffic."""
-_NAME = 160  # the offset of the queried name
+"""The first rule of the chains ``zones`` and ``redirect``, so that other traffic leaves them quickly."""
+_NAME = 160  # the offset of the queried name, in bits from the UDP header
 _ANY_CASE = int.from_bytes(b"\xff" + b"\xdf" * len(NEAREST))  # a mask that makes a label upper case
 _IF_NEAREST = (
     *_OVER_UDP,
@@ -174,18 +182,23 @@ class _Timer:
 
 _ALIVE, _GRACE = _Timer("alive", LEASE), _Timer("grace", GRACE_PERIOD)
 _SERVING = _Timer("serving", 60)
-"""Runs while the container gets DNS queries. Its own queries may then come from a DNS server in it, such as
-Pi-hole.
+"""Runs while the container receives DNS queries, and so probably runs a DNS server such as Pi-hole. Its
+queries to resolvers outside the loopback then stay unverified, so that the daemon checks whether that server
+has sent them.
 """
 
 
 class PassTo(enum.Enum):
-    """The servers that get a container's queries for external names without the daemon."""
+    """The passthrough's setting: the servers to which a container's queries for external names go directly,
+    without the daemon.
+    """
 
     NONE = enum.auto()
+    """No servers: all queries are redirected while the lease lasts."""
     NEVER = enum.auto()
-    """No servers, even without a lease: they would bypass the container's internet gateway. Only names
-    without a dot pass then, because Docker's resolver knows the containers of this host by those.
+    """No servers, and without a lease the queries are dropped, because they would bypass the container's
+    internet gateway. Only names without a dot still pass then: Docker's resolver knows this host's containers
+    by them.
     """
     ANSWERING = enum.auto()
     """Servers that have replied, and were not unreachable since. Queries to other servers are redirected, so
@@ -203,13 +216,11 @@ class PassTo(enum.Enum):
 
 @dataclass(frozen=True, slots=True)
 class Scope:
-    """The servers of a container. ``resolvers``: None if they cannot be known, so any server may be one.
-    ``foreign``: the other servers that it has asked. ``search``: its search domains, in wire form.
-    """
+    """The servers of one container, which decide which of its queries are redirected."""
 
-    resolvers: frozenset[IPv4Address | IPv6Address] | None
-    foreign: frozenset[IPv4Address | IPv6Address] = frozenset()
-    search: frozenset[bytes] = frozenset()
+    resolvers: frozenset[IPv4Address | IPv6Address] | None  # None: unknown, so any server may be a resolver
+    foreign: frozenset[IPv4Address | IPv6Address] = frozenset()  # the other servers that it has asked
+    search: frozenset[bytes] = frozenset()  # its search domains, in wire form
     passthrough: PassTo = PassTo.NONE
 
     @classmethod
@@ -222,6 +233,7 @@ class Scope:
         return cls(resolvers, frozenset(foreign[:MAX_FOREIGN]))
 
     def excludes(self, server: IPv4Address | IPv6Address) -> bool:
+        """Whether this server is certainly none of the resolvers."""
         return self.resolvers is not None and server not in self.resolvers
 
     @property
@@ -259,7 +271,10 @@ class _Protocol:
         return {"snat": {"family": self.name, "addr": str(_PLACEHOLDER), **ports}}
 
     def refuses_udp(self, port: int) -> Sequence[Expression]:
-        """ICMP errors for a packet to a closed port of the server. They quote that packet."""
+        """Match the ICMP error that says that this UDP port of the server is closed.
+
+        After its own 8 bytes, the error quotes the IP and UDP headers of the refused packet.
+        """
         quoted, length = 8, self.server.max_prefixlen
         return (
             match(field(self.icmp, "type"), "destination-unreachable"),
@@ -273,8 +288,9 @@ def rules(resolver: IPv4Address, link_local: IPv6Address | None = None, zones: b
     """The content of the table for a container. ``resolver`` is the address of the host's DNS server.
 
     ``link_local`` is the container's IPv6 address on its interface, by which the host knows it. Without it,
-    queries over IPv6 are not redirected. Nor are those that are sent to ``resolver`` anyway. ``zones``: the
-    kernel has conntrack zones.
+    queries over IPv6 are not redirected. ``zones``: whether the kernel has conntrack zones.
+
+    A query that is already addressed to ``resolver`` is never redirected.
     """
     if link_local is None:
         return [*_encoded(resolver, False, zones)]
@@ -285,7 +301,10 @@ def rules(resolver: IPv4Address, link_local: IPv6Address | None = None, zones: b
 
 
 def scope(servers: Scope) -> list[Message]:
-    """The change that limits the redirection. Before it, all queries are redirected, and none is verified."""
+    """The messages that fill the chains ``scope`` and ``resolvers``.
+
+    While both chains are still empty, all queries are redirected, and none is verified.
+    """
     if servers.resolvers is None:
         return _replace({_SCOPE: [], _RESOLVERS: [[jump(_VERIFIED)]]})
     # In the chain ``scope``, RETURN goes on to the redirection, and ACCEPT exempts the query.
@@ -303,7 +322,9 @@ def scope(servers: Scope) -> list[Message]:
 
 
 def passthrough(servers: PassTo, program: int) -> list[Message]:
-    """The change that exempts the queries which an eBPF program (``suffix_filter``) finds external."""
+    """The messages that exempt queries for external names. ``program`` is the descriptor of the eBPF program
+    that recognizes these names (``suffix_filter``).
+    """
     if servers is PassTo.NONE:
         return _replace({_PASSTHROUGH: [], _REPLIES: []})
     if servers is PassTo.NEVER:
@@ -327,6 +348,7 @@ def passthrough(servers: PassTo, program: int) -> list[Message]:
 
 
 def _dropped_without_lease() -> list[list[Expression]]:
+    """The rules for ``PassTo.NEVER``: without a lease, drop the scope's queries, except single labels."""
     found = [[_ALIVE.runs, RETURN], [_GRACE.runs, RETURN], [jump(_SCOPE)]]
     for length in range(1, _LONGEST_LABEL + 1):  # offsets are constants in nftables
         is_last = match(transport(_NAME + 8 * (1 + length), 8), 0)
@@ -335,7 +357,7 @@ def _dropped_without_lease() -> list[list[Expression]]:
 
 
 def suspension(is_suspended: bool) -> list[Message]:
-    """The change after which only probes are redirected, or its reversal."""
+    """The messages that begin or end a suspension, during which only probes are redirected."""
     return _replace({_SUSPENDED: [[*_IF_NEAREST], [ACCEPT]] if is_suspended else []})
 
 
@@ -357,7 +379,7 @@ def _is_for(server: IPv4Address | IPv6Address) -> Expression:
 
 @lru_cache(maxsize=8)
 def _encoded(resolver: IPv4Address, ipv6: bool, zones: bool) -> Sequence[Message]:
-    """The same for all containers: with ``ipv6``, some rules have ``_PLACEHOLDER``."""
+    """The encoded rules, which all containers share. With ``ipv6``, some contain ``_PLACEHOLDER``."""
     protocols = [_Protocol("ip", "ipv4", "icmp", resolver, destination=16, length=20)]
     if ipv6:
         protocols.append(_Protocol("ip6", "ipv6", "icmpv6", RESOLVER_6, destination=24, length=40))
@@ -373,7 +395,8 @@ def _encoded(resolver: IPv4Address, ipv6: bool, zones: bool) -> Sequence[Message
 def _lease(protocols: Sequence[_Protocol]) -> Iterator[Rule]:
     """Renew and end the lease, and hide the refusals of the host during the grace period.
 
-    The redirection needs ``route_localnet``, so packets from outside to loopback addresses are dropped here.
+    The redirection needs ``route_localnet``, which would let other machines reach the container's loopback
+    addresses. The first rule drops such packets.
     """
     outside = match(meta("iif"), _LOOPBACK_IFINDEX, "!=")
     yield "lease", "", [match(field("ip", "daddr"), prefix(LOOPBACK)), outside, DROP]
@@ -384,7 +407,7 @@ def _lease(protocols: Sequence[_Protocol]) -> Iterator[Rule]:
     for port, change in ((RENEWED, renew), (ENDED, end)):
         ports = match(field("udp", "sport"), REDIRECTED_DNS), match(field("udp", "dport"), port)
         yield "lease", "", [outside, protocols[0].has_server_as("saddr"), *ports, *change, DROP]
-    refusals = [(protocols[0], protocols[0].refuses_udp(_DNS))]  # of queries that need no redirection
+    refusals = [(protocols[0], protocols[0].refuses_udp(_DNS))]  # for queries sent to port 53 directly
     for protocol in protocols:
         refusals += [(protocol, protocol.refuses_udp(REDIRECTED_DNS)), (protocol, _REFUSES_TCP)]
     for protocol, refusal in refusals:
@@ -407,7 +430,11 @@ def _redirection(protocols: Sequence[_Protocol]) -> Iterator[Rule]:
 
 
 def _zones(protocols: Sequence[_Protocol]) -> Iterator[Rule]:
-    """Replies stay in the default zone. So do redirected TCP connections, which a new zone would break."""
+    """The rules that choose each query's conntrack zone.
+
+    Replies stay in the default zone. Redirected TCP connections stay there too, because a change of their
+    zone would break them.
+    """
     yield _ZONES.name, "", _UNLESS_DNS
     yield _ZONES.name, "", [match(meta("mark"), MARK), put(_ZONE, _DAEMON_ZONE), RETURN]
     yield _ZONES.name, "", [jump(_PASSTHROUGH)]
@@ -420,7 +447,10 @@ def _select(
     queries: Sequence[Sequence[Expression]],
     action: Callable[[_Protocol], Expression],
 ) -> Iterator[Rule]:
-    """Apply ``action`` to probes, and to the ``queries`` that are to be redirected."""
+    """The rules for ``chain`` that apply ``action`` to the queries that are to be redirected, and to probes.
+
+    Each item of ``queries`` is a list of conditions, such as ``_OVER_UDP``.
+    """
 
     def while_leased(protocol: _Protocol, query: Sequence[Expression]) -> Iterator[Rule]:
         for timer in (_ALIVE, _GRACE):
@@ -438,7 +468,10 @@ def _select(
 
 
 def _source(protocols: Sequence[_Protocol]) -> Iterator[Rule]:
-    """Give packets to the host's server a source address that it knows, and perhaps an unverified port."""
+    """The rules that give packets to the host's server a source address by which it knows the container.
+
+    A redirected query that does not reach the chain ``verified`` also gets one of the ``UNVERIFIED_PORTS``.
+    """
     unverified = {"port": {"range": [UNVERIFIED_PORTS[0], UNVERIFIED_PORTS[-1]]}}
     for protocol in protocols:
         to_server = protocol.has_server_as("daddr")

@@ -1,11 +1,12 @@
-"""Limits the redirection of each container's DNS queries to its resolvers: the servers in its resolv.conf.
+"""Limits the redirection of each container's DNS queries to its *resolvers*: the servers in its resolv.conf.
 
-The file can be read only when the container has a process, it can change, and a container that joins the
-network namespace brings its own. So a query to an unknown server is redirected, too, and waits until the
-files have been read. If none lists that server, it is foreign, and exempt from then on.
+The daemon cannot know these servers in advance. The file can be read only once the container has a process,
+it can change, and a second container in the same network namespace brings its own file. So a query to an
+unknown server is redirected too, and waits until the files have been read. If no file lists that server, it
+is *foreign*, and later queries to it are not redirected. A container's ``Scope`` has both kinds of servers.
 
-The resolvers of a bare namespace, or behind a symbolic link, are unknown. There, all recursive queries are
-redirected.
+The resolvers stay unknown in a namespace without a file system of its own, and if resolv.conf is a symbolic
+link. There, all recursive queries are redirected.
 """
 
 import asyncio
@@ -25,7 +26,7 @@ log = logging.getLogger(__name__)
 Server = IPv4Address | IPv6Address
 
 Apply = Callable[[Container], Awaitable[None]]
-"""Gives the rules of a container its current scope."""
+"""Writes a container's current scope into its nftables rules."""
 
 
 def namespace_of(container: Container) -> str:
@@ -34,22 +35,28 @@ def namespace_of(container: Container) -> str:
 
 
 class RedirectScope:
+    """Keeps the ``Scope`` of each network namespace, and calls ``apply`` when one has changed."""
+
     def __init__(self, apply: Apply) -> None:
         self._apply = apply
         self._may_pass_through: Callable[[Container], bool] = lambda container: False
         self._suffix_filter: SuffixFilter | None = None
         self.needs_daemon: Callable[[Container, Servers], bool] = lambda container, resolvers: False
-        """Whether these resolvers must not get the container's queries even while no daemon runs."""
+        """Whether these resolvers must not get the container's queries even while no daemon runs, because the
+        queries would bypass its internet gateway (``PassTo.NEVER``).
+        """
         self._endpoints: dict[str, dict[str, Endpoint]] = {}
         """The endpoints of each namespace, by veth."""
         self._scopes: dict[str, Scope] = {}
         """By namespace; missing if its files were not read yet."""
         self._pending: dict[str, set[Server]] = {}
-        """The unknown servers of the queries that wait."""
+        """By namespace: the unknown servers of the queries that wait in ``is_foreign``."""
         self._reading = asyncio.Lock()
 
     def use_filter(self, suffix_filter: SuffixFilter, may_pass_through: Callable[[Container], bool]) -> None:
-        """Let queries for external names skip the daemon (the passthrough), in the containers that may."""
+        """Turn on the passthrough, by which queries for external names skip the daemon, in the containers for
+        which ``may_pass_through`` is true.
+        """
         self._suffix_filter, self._may_pass_through = suffix_filter, may_pass_through
 
     def put(self, endpoint: Endpoint) -> None:
@@ -65,11 +72,11 @@ class RedirectScope:
             self._scopes.pop(namespace, None)
 
     def of(self, container: Container) -> Scope | None:
-        """None until its files were read."""
+        """The container's scope; None until its files were read."""
         return self._scopes.get(namespace_of(container))
 
     def resolvers_of(self, container: Container) -> Servers:
-        """Empty if they are not known."""
+        """The container's resolvers; empty if they are not known."""
         scope = self.of(container)
         return (scope and scope.resolvers) or frozenset()
 
@@ -97,6 +104,7 @@ class RedirectScope:
         return scope is not None and scope.excludes(server)
 
     def _is_classified(self, namespace: str, server: Server) -> bool:
+        """Whether the scope already tells if this server is a resolver or foreign, without reading files."""
         scope = self._scopes.get(namespace)
         return scope is not None and (not scope.excludes(server) or server in scope.foreign or scope.is_full)
 
@@ -119,17 +127,19 @@ class RedirectScope:
             return await self._update_scopes(dict.fromkeys(self._endpoints, ()))
 
     async def refresh(self) -> None:
-        """``read_all``, and change the rules."""
+        """Read the files of all containers, and update their rules."""
         await self._apply_to(await self.read_all())
 
     async def reread(self, container: Container) -> None:
-        """``refresh`` for one container."""
+        """Read the files of one container, and update its rules."""
         async with self._reading:
             changed = await self._update_scopes({namespace_of(container): ()})
         await self._apply_to(changed)
 
     async def _apply_to(self, containers: Iterable[Container]) -> None:
-        """Without the lock, so that the first query of a container does not wait for all others."""
+        """Update the rules. Callers release ``_reading`` first, so that a new container's first query does
+        not wait for the updates of all other containers.
+        """
         for container in containers:
             await self._apply(container)
 
@@ -178,6 +188,7 @@ class RedirectScope:
         return replace(scope, search=search, passthrough=self._pass_to(namespace, resolvers))
 
     def _pass_to(self, namespace: str, resolvers: Servers | None) -> PassTo:
+        """The servers that may get this namespace's queries for external names without the daemon."""
         endpoints = list(self._endpoints[namespace].values())
         if resolvers is not None and self.needs_daemon(endpoints[0].container, resolvers):
             return PassTo.NEVER
@@ -185,4 +196,5 @@ class RedirectScope:
             return PassTo.NONE
         if all(endpoint.engine.moves_interface for endpoint in endpoints):
             return PassTo.ALL
+        # The daemon may ask the host's servers in place of Podman's defaults, so it must see these queries.
         return PassTo.NONE if are_podman_defaults(resolvers) else PassTo.ANSWERING

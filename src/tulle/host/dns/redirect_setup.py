@@ -3,11 +3,12 @@
 All functions work in the network namespace of the calling thread and raise OSError. Besides the nftables
 rules (``redirect_rules``), a container needs routes (``redirect_routes``).
 
-The *scope* says which of a container's queries are redirected (``redirect_rules``). *Probes* are the daemon's
-own test queries from inside a container (``container_probes``).
+The *scope* says which of a container's queries are redirected (``redirect_rules``). The *passthrough* is the
+rules that let queries for external names skip the daemon; an eBPF program recognizes these names
+(``suffix_filter``). *Probes* are the daemon's own test queries from inside a container
+(``container_probes``).
 
-Empty marker tables keep a container's state across daemons. The *passthrough* is the rules that let queries
-for external names skip the daemon; an eBPF program recognizes these names (``suffix_filter``).
+Empty nftables tables in the container serve as flags, which the next daemon can still read.
 """
 
 import enum
@@ -33,7 +34,9 @@ _REMOVE = nft.encode(nft.removal(TABLE))
 _REPLACE = [*_REMOVE, *nft.encode([nft.table("add", TABLE)])]
 
 _ROUTE_LOCALNET = "ipv4/conf/all/route_localnet"
-"""Whether packets of 127.0.0.1 may use other interfaces than the loopback."""
+"""The sysctl that lets packets with loopback addresses use other interfaces. Queries to a resolver on the
+loopback need it to be redirected.
+"""
 
 _REFUSED = "tulle-dns-off"
 """A table that marks containers whose queries the user does not want redirected."""
@@ -55,14 +58,15 @@ class State(enum.Enum):
 def install(
     resolver: IPv4Address, interface: Interface | None, scope: Scope | None = None, program: int = -1
 ) -> None:
-    """Redirect the DNS queries in ``scope`` (None: not known yet) to ``resolver``, except after ``refuse``.
+    """Redirect the DNS queries in ``scope`` (None: not known yet) to ``resolver``, the host's DNS server.
+    Does nothing after ``refuse``.
 
     Queries without a route leave by ``interface``. It is None for Docker's networks: there, all queries are
     for a resolver inside the container. ``program``: the descriptor of the passthrough's eBPF program; -1
     without eBPF.
 
-    A kernel without xt_bpf gets the rules without the passthrough. One without conntrack zones also gets
-    simpler rules, because the passthrough needs a zone.
+    A kernel without xt_bpf gets the rules without the passthrough. A kernel without conntrack zones gets
+    neither the zones nor the passthrough, which needs one.
     """
     tables = nft.table_names()
     if _REFUSED in tables:
@@ -120,6 +124,7 @@ def _send_with_passthrough(changes: list[Message], scope: Scope | None, program:
 
 
 def _try_send(changes: list[Message], servers: PassTo, program: int) -> bool:
+    """Send the changes with the passthrough. Returns False if the kernel does not support its rules."""
     try:
         if servers.needs_filter:
             _load_bpf_match(program)
@@ -134,7 +139,10 @@ def _try_send(changes: list[Message], servers: PassTo, program: int) -> bool:
 
 @cache
 def _load_bpf_match(program: int) -> None:
-    """The kernel loads the module on demand for a table of the family ``ip``, but not ``inet``."""
+    """Make the kernel load the module xt_bpf, by creating and removing a table that uses it.
+
+    The kernel loads it on demand for a table of the family ``ip``, but not for tulle's, which is ``inet``.
+    """
     name, chain = f"{TABLE}-probe", nft.Chain("probe")
     table = nft.whole_table(name, [chain], [(chain.name, "", [{"xt bpf": program}])], family="ip")
     nft.apply_here([*table, *nft.removal(name, "ip")])
@@ -156,7 +164,10 @@ def state() -> State:
 
 
 def restore_route_localnet() -> None:
-    """Hardening scripts turn it off. Only for a container with the rules, which make the setting safe."""
+    """Turn ``route_localnet`` on again, for example after a hardening script has turned it off.
+
+    Call this only in a container that has the rules: they drop the packets that make the setting unsafe.
+    """
     if sysctl.read(_ROUTE_LOCALNET) == "0":
         sysctl.assign(_ROUTE_LOCALNET, "1")
 
@@ -177,11 +188,13 @@ def fingerprint(resolver: IPv4Address) -> str:
 
 
 def remove() -> None:
+    """Remove the rules and routes, and restore ``route_localnet``. The flag of ``refuse`` stays."""
     tables = nft.table_names()
     if _LOCALNET_BEFORE in tables:
         nft.apply_here([nft.table("delete", _LOCALNET_BEFORE, "ip")])
     elif TABLE in tables or _REFUSED not in tables:
-        # tulle has turned the setting on, even if its table was flushed since. ``refuse`` prevents that.
+        # ``install`` has turned the setting on, even if another process has removed the table since. Only a
+        # container that is refused and has no table never got the setting.
         sysctl.assign(_ROUTE_LOCALNET, "0")
     nft.send([*_REMOVE, *nft.encode(nft.removal(_SUSPENDED))])
     redirect_routes.remove()

@@ -1,13 +1,14 @@
 """Answers redirected DNS queries, or forwards them to the server that was asked.
 
-What this host does not know is forwarded from inside the container to the original server: Docker's resolver,
-or one in the container's resolv.conf.
+Rules in each container (``redirect_rules``) send its queries to this module's port. A query that tulle cannot
+answer is forwarded from inside the container to its original server. The terms:
 
 - An *external* name is one that tulle certainly has no answer for, such as ``example.org``.
 - A *foreign* query was not meant for one of the container's resolvers, as with `dig @SERVER`. It is only
   relayed. The redirect rules in the container mark possible cases by a source port in ``UNVERIFIED_PORTS``.
-- The *original server* is the one that the container asked; a ``flow`` tells its address. The *host's
-  servers* (``upstream``) are those in the host's resolv.conf.
+- The *original server* is the server that the container asked, such as Docker's resolver. The container's
+  conntrack entry (``flow``) tells its address.
+- The *host's servers* (``upstream``) are the servers in the host's resolv.conf.
 
 A UDP query that has no immediate answer takes these steps; TCP takes the same from step 2 on:
 
@@ -16,9 +17,10 @@ A UDP query that has no immediate answer takes these steps; TCP takes the same f
    is tulle's, and answers if so.
 3. ``_ask_others_first`` handles names that may be either tulle's or another server's, such as ``web.1``: it
    asks that server, and chooses between both answers.
-4. ``_ask_original`` asks the original server. The host's servers replace it if it does not exist, or if
-   Podman only chose it in their place. A container that is only on internal networks may get SERVFAIL.
-   An internet gateway (``upstream.gateway``) replaces the host's servers, also behind Docker's resolver.
+4. ``_ask_original`` asks the original server. It asks the host's servers instead if the original server does
+   not exist, or is only Podman's public default. For a container with an internet gateway, the gateway
+   (``upstream.gateway``) answers what the host's servers would, even if the query was for Docker's resolver.
+   A container that is only on internal networks may get SERVFAIL.
 """
 
 import asyncio
@@ -57,17 +59,17 @@ TIMEOUT = 5.0
 """Seconds for the answer of the original server. Clients repeat their query after that time."""
 
 TIMEOUT_IF_KNOWN = 1.5
-"""Seconds for other servers if we can answer ourselves. Some clients repeat their query after 2.5 seconds."""
+"""Seconds for another server's reply if tulle has an answer too. Some clients retry after 2.5 seconds."""
 
 _ZONE_TRANSFERS = (251, 252)  # IXFR, AXFR
 
 
 class RedirectedQueries:
-    """Serves ``answers`` at ``resolver``, an address of the bridge, on a port of its own.
+    """Serves ``answers`` on the port ``REDIRECTED_DNS`` of ``resolver``, an address of the bridge.
 
-    ``upstream`` are the host's servers, for containers that ask ours, or whose own server does not exist: see
-    ``_replace_server``. ``swarm``: names of Swarm services resolve to their replicas. ``has_chosen_dns``:
-    whether a user has given Docker's resolver the servers for a container (``--dns``).
+    ``upstream`` are the host's servers. They get the queries that a container has addressed to tulle's own
+    server, or to a server that does not exist (``_replace_server``). ``swarm``: names of Swarm services
+    resolve to their replicas. ``has_chosen_dns``: whether the user has started a container with ``--dns``.
     """
 
     def __init__(
@@ -91,7 +93,9 @@ class RedirectedQueries:
         self._originals = OriginalServers(resolver)
         self._docker_relay = DockerRelay(self._enqueue)
         self.remember: Callable[[IPv4Address, bytes], None] | None = None
-        """Called with the client and the query, if ``answers`` answers that over UDP and IPv4."""
+        """The hook of the kernel's cache. It is called with the client and the query whenever tulle itself
+        has answered over UDP and IPv4 without an error.
+        """
         self.udp: UdpPort | None = None
         self.tcp: TcpPort | None = None
 
@@ -151,8 +155,12 @@ class RedirectedQueries:
 
     def _has_asked_docker(self, endpoint: Endpoint, client: Address) -> bool:
         """Whether a query was certainly for Docker's resolver, whose reply needs no change."""
-        if self._swarm or not endpoint.engine.moves_interface or client[1] in UNVERIFIED_PORTS:
-            return False  # a Swarm reply may change; not a Docker network; or perhaps a foreign query
+        if (
+            self._swarm  # the reply for a Swarm service has to be changed
+            or not endpoint.engine.moves_interface  # not on a Docker network
+            or client[1] in UNVERIFIED_PORTS  # perhaps a foreign query
+        ):
+            return False
         # Every container has the resolvers in ``ALWAYS``, so equality means that it has none of its own.
         return self._resolver.version == 4 and self._scope.resolvers_of(endpoint.container) == ALWAYS
 
@@ -231,12 +239,12 @@ class RedirectedQueries:
             known = answer(query, source)
             if isinstance(known, bytes):
                 return known
-            if known is Verdict.FORWARD:  # no absolute name of ours, but perhaps a relative one by now
+            if known is Verdict.FORWARD:  # a name like ``web.1`` may have arrived by now
                 reply = self._answers.answer_relative(query, source, tcp) or reply
         return reply
 
     async def _ask_others(self, query: bytes, client: Address) -> bytes:
-        """As ``_ask_original``, but with the replicas of a Swarm service in place of its virtual address."""
+        """Like ``_ask_original``, but a Swarm service resolves to its replicas, not its virtual address."""
         reply = await self._ask_original(query, client)
         tasks = service_names.tasks_query(query, reply) if self._swarm else None
         if tasks is None:
@@ -244,7 +252,7 @@ class RedirectedQueries:
         return service_names.with_replicas(query, await self._ask_original(tasks, client)) or reply
 
     async def _ask_original(self, query: bytes, client: Address) -> bytes:
-        """The reply of the original server, or of the host's instead of it. Raises TimeoutError."""
+        """The reply of the original server, or of the servers that replace it. Raises TimeoutError."""
         if await self._must_stay_inside(query, client, socket.SOCK_DGRAM):
             return bare_error(query, dns.rcode.SERVFAIL)
         if await self._is_podman_default(client, socket.SOCK_DGRAM):
@@ -345,11 +353,12 @@ class RedirectedQueries:
         return await gateway.forward(endpoint, flow and flow.server, query, kind is socket.SOCK_STREAM)
 
     async def _must_stay_inside(self, query: bytes, client: Address, kind: socket.SocketKind) -> bool:
-        """Whether no server may get this query, as the container is only on internal networks.
+        """Whether no server may get this query, because the container is only on internal networks.
 
-        Docker's resolver runs on the host, and some versions ask the host's servers for such containers. It
-        gets only names without dots, which can be the names of neighbouring containers. All other servers,
-        including ``--dns`` servers, are asked from inside the container, so its routes apply.
+        The danger is Docker's resolver: it runs on the host, and some versions ask the host's servers even
+        for such containers. So it gets only names without dots, which can be the names of neighbouring
+        containers. Any other server, including a ``--dns`` server, may get the query: it is asked from inside
+        the container, where the internal network's routes apply.
         """
         if not self._answers.stays_inside(address_of(client).packed) or is_single_label(query):
             return False
@@ -362,8 +371,12 @@ class RedirectedQueries:
         return await self._originals.has_only_tulle_networks(endpoint, self._locate)
 
     async def _is_podman_default(self, client: Address, kind: socket.SocketKind) -> bool:
-        """Whether the original server is a public default, which Podman chooses if the host's resolver is on
-        the loopback. On a bridge, the container would get that resolver's answers, through aardvark-dns.
+        """Whether the original server is only Podman's default, so that the host's servers should answer
+        instead.
+
+        If the host's resolver is on the loopback, Podman writes public servers such as 8.8.8.8 into the
+        container's resolv.conf. On Podman's own bridge, the container would still get the host resolver's
+        answers, through aardvark-dns. tulle gives it the same answers.
         """
         endpoint = self._locate(address_of(client))
         if endpoint is None or not endpoint.engine.routed:  # not connected by Podman or a CNI runtime
@@ -381,7 +394,8 @@ class RedirectedQueries:
     def _better_reply(self, reply: bytes, ours: bytes | None) -> bytes:
         """Choose between another server's ``reply`` and ``ours``, for a name such as ``web.1``.
 
-        Ours wins over an error, and over a reply with only this host's containers, which is all Docker knows.
+        Ours wins over an error. It also wins over a reply that has only this host's containers: such a reply
+        comes from Docker's resolver, which does not know the replicas on other hosts.
         """
         if ours is None:
             return reply
@@ -390,8 +404,8 @@ class RedirectedQueries:
         except dns.exception.DNSException:
             return ours
         records = [record for records in message.answer for record in records if record.rdtype == A]
-        are_here = records and all(self._locate(IPv4Address(record.address)) for record in records)
-        return ours if are_here or message.rcode() else reply
+        is_only_local = records and all(self._locate(IPv4Address(record.address)) for record in records)
+        return ours if is_only_local or message.rcode() else reply
 
     async def _replace_server(self, query: bytes, client: Address, tcp: bool) -> bytes:
         """The answer of the host's servers, because the original server does not exist.
@@ -421,7 +435,8 @@ class RedirectedQueries:
     async def _connect(self, client: Address, kind: socket.SocketKind) -> socket.socket | None:
         """A socket inside the container to the original server; None if that was tulle's own server.
 
-        Raises ConnectionError if the client is no tulle container."""
+        Raises ConnectionError if the client is not a tulle container.
+        """
         endpoint = self._locate(address_of(client))
         if endpoint is None:
             raise ConnectionAbortedError("the container is not connected yet, or no longer")
@@ -429,7 +444,9 @@ class RedirectedQueries:
 
 
 class _AnswersOverIpv6:
-    """Answers containers as if they asked from their IPv4 address. Others get no answer."""
+    """Answers a container's query over IPv6 as if it came from the container's IPv4 address, by which
+    ``answers`` knows it. Clients that are not containers get no answer.
+    """
 
     def __init__(self, answers: AnswersBeforeOthers, locate: Locate) -> None:
         self._answers = answers

@@ -1,4 +1,4 @@
-"""Reads the host's resolv.conf, and writes the one for containers.
+"""Parses resolv.conf files, and writes the file for named network namespaces.
 
 ``ip netns exec NAME`` mounts ``/etc/netns/NAME/resolv.conf`` over ``/etc/resolv.conf`` (``bind_etc`` in
 iproute2's lib/namespace.c). Containers that are only network namespaces get their DNS server from there.
@@ -25,12 +25,13 @@ _MARK = "# Written by tulle, and removed by it when this namespace is detached.\
 
 
 THIS_MACHINE = "127.0.0.1"
+# The limits in resolv.conf(5):
 _MAX_SERVERS = 3
 _MAX_TIMEOUT, _MAX_ATTEMPTS, _MAX_DOTS = 30, 5, 15
 
 
 class ResolvConf(msgspec.Struct, frozen=True):
-    """The content of such a file: addresses of DNS servers, search domains, options of the C library."""
+    """The content of a resolv.conf: addresses of DNS servers, search domains, options of the C library."""
 
     servers: tuple[str, ...] = (THIS_MACHINE,)
     search: tuple[str, ...] = ()
@@ -81,8 +82,8 @@ def parse(text: str) -> ResolvConf:
                 search = (domain,)
             case ["options", *some]:
                 options += some
-    few = tuple(dict.fromkeys(servers[:_MAX_SERVERS]))
-    return ResolvConf(few or (THIS_MACHINE,), search, tuple(options))
+    used = tuple(dict.fromkeys(servers[:_MAX_SERVERS]))
+    return ResolvConf(used or (THIS_MACHINE,), search, tuple(options))
 
 
 def _address(text: str) -> Iterator[str]:
@@ -111,7 +112,7 @@ class ResolvConfFile:
         self._error = ""
 
     def current(self) -> ResolvConf:
-        """The current content; the former one while the file cannot be read."""
+        """The current content, or the last known content while the file cannot be read."""
         error = ""
         try:
             stamp = self._file_stamp()
@@ -135,7 +136,9 @@ class ResolvConfFile:
 
 
 def search_domains(domain: str, host: ResolvConf) -> list[str]:
-    """Our domain comes first, so that a short name finds a container before a machine outside."""
+    """A container's search domains. tulle's comes first, so that a short name finds a container before an
+    external machine.
+    """
     return list(filter(None, dict.fromkeys(name.rstrip(".") for name in (domain, *host.search))))
 
 
@@ -151,8 +154,8 @@ def for_container(server: str, domain: str, host: ResolvConf) -> str:
 def write_for_namespace(name: str, text: str, directory: Path = NETNS_DIRECTORY) -> bool:
     """Write the resolv.conf of the network namespace ``name`` atomically.
 
-    False if there is one that was not written here; it stays. Raises UserError for an invalid name, OSError
-    if the file cannot be written.
+    Returns False, and changes nothing, if the namespace has a file that tulle has not written. Raises
+    UserError for an invalid name, OSError if the file cannot be written.
     """
     path = _path(name, directory)
     if not _absent_or_ours(path):
@@ -165,7 +168,7 @@ def write_for_namespace(name: str, text: str, directory: Path = NETNS_DIRECTORY)
 
 
 def is_ours(name: str, directory: Path = NETNS_DIRECTORY) -> bool:
-    """Whether a network namespace has a resolv.conf that was written here."""
+    """Whether a network namespace has a resolv.conf that tulle has written."""
     try:
         path = _path(name, directory)
         return path_exists(path) and _absent_or_ours(path)
@@ -174,7 +177,7 @@ def is_ours(name: str, directory: Path = NETNS_DIRECTORY) -> bool:
 
 
 def remove_for_namespace(name: str, directory: Path = NETNS_DIRECTORY) -> bool:
-    """Remove the resolv.conf of a network namespace; False if it was not written here."""
+    """Remove the resolv.conf of a network namespace; False if tulle has not written one."""
     path = _path(name, directory)
     if not path_exists(path) or not _absent_or_ours(path):
         return False

@@ -1,9 +1,11 @@
-"""Tells systemd-resolved to ask tulle for the names in its domain, and for no others.
+"""Tells systemd-resolved to ask tulle for the names in tulle's domain, and for no others.
 
-The settings belong to the bridge, so they end with it, and other links and VPNs stay as they are.
-The exception is ``FallbackDNS=``: before version 257, a DNS server on any link turns these servers off
-(``manager_get_dns_server`` in systemd's src/resolve/resolved-dns-server.c). So the bridge gets none while
-they are the only ones.
+The settings are made for one link, tulle's bridge. So they disappear with the bridge, and do not affect other
+links and VPNs.
+
+There is one side effect: before systemd 257, a DNS server on any link turns the ``FallbackDNS=`` servers off
+(``manager_get_dns_server`` in systemd's src/resolve/resolved-dns-server.c). So the bridge gets no settings
+while the host has only these fallback servers.
 """
 
 import asyncio
@@ -30,11 +32,12 @@ _ASKS_LOOPBACK_SINCE = 252
 
 
 class _Fingerprint(NamedTuple):
-    """Changes with the settings of systemd-resolved, and is cheaper to read than these."""
+    """Changes whenever the settings of systemd-resolved do, and is cheaper to read than resolvectl."""
 
     link: tuple[int, int]
     """The index of the bridge, and the size of the file with its settings."""
     upstream_servers: bytes
+    """The content of systemd-resolved's resolv.conf, which lists the servers of all links."""
 
 
 def is_running() -> bool:
@@ -45,7 +48,10 @@ def is_running() -> bool:
 
 
 class Resolved:
-    """The reconciler polls ``differences``, and runs the repairs that it returns."""
+    """Keeps the bridge's settings in systemd-resolved: ``server`` answers for ``domain``.
+
+    The reconciler polls ``differences``, and runs the repairs that it returns.
+    """
 
     def __init__(self, bridge: str, server: IPv4Address, domain: str) -> None:
         self._bridge = bridge
@@ -70,7 +76,7 @@ class Resolved:
         fingerprint = self._fingerprint()
         if self._reconciled == fingerprint:
             return []
-        if not is_running():  # as fast as passing it to a thread
+        if not is_running():  # it blocks, but no longer than a handover to a thread would
             self._reconciled, self.needs_fallback = None, False
             return []
         needs_fallback = await asyncio.to_thread(_relies_on_fallback, self._bridge)

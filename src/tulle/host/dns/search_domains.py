@@ -1,13 +1,13 @@
 """Distinguishes a container's short name from the full name of an external machine.
 
 With ``search corp.example`` in its resolv.conf, an application that looks up ``db`` asks for
-``db.corp.example``, exactly like an application that means that machine. Where tulle can, it avoids this by
-putting its own domain first. For the other containers, the rule is:
+``db.corp.example``, exactly like an application that means that machine. If tulle controls the container's
+search domains, it avoids this by putting its own domain first. For other containers, the rule is:
 
-- A query under a search domain that is not the first one is a full name: a short name of a container would
-  have been answered at the first one.
+- A query under the second or a later search domain is forwarded. If it were for a container's short name, the
+  application would already have got its answer under the first search domain.
 - Under the first search domain, the machine wins if the upstream server has a record for exactly this name.
-  Otherwise the container does. A wildcard record is ignored, because it would hide all containers.
+  Otherwise the container wins. A wildcard record is ignored, because it would hide all containers.
 """
 
 import asyncio
@@ -35,7 +35,7 @@ log = logging.getLogger(__name__)
 UPSTREAM_TIMEOUT = 1.5
 """Seconds until the container wins over a silent upstream server. Some clients retry after 2.5 seconds."""
 _KEPT_FOR = 10.0
-"""Seconds for which search domains and verdicts are remembered. Engines can change a container's files."""
+"""Seconds for which search domains and upstream lookups are cached. Engines can change resolv.conf."""
 _MAX_KEPT = 1024
 
 AskUpstream = Callable[[bytes], Awaitable[bytes]]
@@ -46,18 +46,22 @@ type _Cache[Key, Value] = dict[Key, tuple[float, asyncio.Future[Value]]]
 
 
 class SearchDomains:
-    """Applies this rule to the containers of ``redirects``."""
+    """Applies the rule above to the queries from the containers of ``redirects``."""
 
     def __init__(self, redirects: Redirects) -> None:
         self._locate, self._scope = redirects.locate, redirects.scope
         self._domains: _Cache[Container, Domains] = {}
         self._is_machine: _Cache[tuple[Container, bytes], bool] = {}
-        """By container and name: whether an external machine has the name. A and AAAA queries must agree."""
+        """By container and name: whether an external machine has the name. It is cached so that the A and
+        AAAA queries for a name get the same decision.
+        """
 
     async def answer(
         self, answers: Answers, query: bytes, client: Address, tcp: bool, ask: AskUpstream
     ) -> bytes | None:
-        """The answer if the query is a container's name plus the client's search domain; otherwise None."""
+        """tulle's answer if the query is a container's name plus the client's first search domain, and no
+        external machine has that name. Otherwise None, and the caller forwards the query.
+        """
         found = answers.answer_searched(query, address_of(client).packed, tcp)
         endpoint = self._locate(address_of(client)) if found else None
         if endpoint is None:
@@ -78,8 +82,11 @@ class SearchDomains:
         return None
 
     async def _read_domains(self, container: Container) -> Domains:
-        """Read a container's search domains, and tell the redirection about new ones. Until its eBPF filter
-        knows a domain, it takes names below it for external, and the next query would skip the daemon.
+        """Read a container's search domains. If one is new, the redirection reads the container's files
+        again.
+
+        Its eBPF filter must know each search domain. Otherwise it treats the names under that domain as
+        external, and the next query skips the daemon.
         """
         domains = await run_in_new_thread(lambda: read_search_domains(container.reference))
         scope = self._scope.of(container)
@@ -102,7 +109,10 @@ async def _cached[Key, Value](
 
 
 async def _has_own_record(name: bytes, domain: bytes, ask: AskUpstream) -> bool:
-    """Whether the upstream server knows a name, and answers differently for a random name in its domain."""
+    """Whether the upstream server has a record for this name that is not a wildcard record.
+
+    A wildcard is recognized by a lookup of a random name in ``domain``, which then gets the same records.
+    """
     label = secrets.token_hex(8).encode()
     records = await _records(name, ask)
     return bool(records) and records != await _records(bytes([len(label)]) + label + domain, ask)

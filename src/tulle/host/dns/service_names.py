@@ -1,8 +1,8 @@
-"""Finds the replicas behind the names of a swarm's services.
+"""Makes the name of a Docker Swarm service resolve to its replicas.
 
-Unless its users choose otherwise, a service has a virtual address, which Docker's resolver returns for its
-name. Only Docker's own overlay forwards packets for that (``createNetwork`` in moby 28's daemon/network.go
-gives no other driver a load balancer). The same resolver knows the addresses of all healthy replicas as
+By default, a service has a virtual address, which Docker's resolver returns for its name. That address does
+not work on a tulle network: Docker has a load balancer only for its own overlay driver (``createNetwork`` in
+moby 28's daemon/network.go). But the same resolver knows the addresses of all healthy replicas as
 ``tasks.NAME`` (``addEndpointNameResolution``). So the daemon asks for that name too (``tasks_query``), and
 answers with these addresses instead (``with_replicas``).
 """
@@ -31,8 +31,10 @@ def tasks_query(query: bytes, reply: bytes) -> bytes | None:
 
 
 def with_replicas(query: bytes, replicas: bytes) -> bytes | None:
-    """The answer to ``query`` with the records in ``replicas``, the reply for another name; None if that has
-    none."""
+    """An answer to ``query`` with the records from ``replicas``, which is the reply for another name.
+
+    None if that reply has no records of the queried type.
+    """
     try:
         asked, found = dns.message.from_wire(query), dns.message.from_wire(replicas)
         name, kind = asked.question[0].name, asked.question[0].rdtype

@@ -5,13 +5,16 @@ queried name in a map of suffixes, which this module writes (``names/suffixes.py
 such a suffix may be a container's, and is redirected to the daemon. Other names pass through to the
 container's own DNS server.
 
-The rules of all containers share the map, and keep it alive without a daemon. The next daemon reopens it, so
-that its changes apply to the rules that it has not replaced yet. Keys are truncated, and their crude
-lower-casing also equates some other characters. That is harmless: a false match only sends a query to the
-daemon.
+The rules of all containers share the map, and keep it alive without a daemon. The next daemon reopens the
+same map, so that its changes also apply in containers whose rules it has not replaced yet.
 
-Other hosts can create aliases while this daemon is down. So a name passes through only if the daemon has
-confirmed the suffixes since the first query for that name, or just before it.
+The map's keys are truncated, and their crude lower-casing also equates some other characters. That is
+harmless: a false match only sends a query to the daemon.
+
+While this daemon is down, another host can create an alias whose suffix the map lacks. So the program records
+the time of the first query for each name, and the daemon *confirms* that the map is complete whenever it
+handles a redirected query that it cannot answer immediately. A name passes through only if its first query
+came before the last confirmation expired. New names go to the daemon.
 """
 
 import ctypes
@@ -42,26 +45,29 @@ _COMPLETE = _KEY.pack(8 * _LENGTH, b"")
 key, no query is external.
 """
 CONFIRMED_NS = 50_000_000
-"""How long a confirmation lasts. Gossip can take as long, so a running daemon would not know a newer alias
-either.
+"""Nanoseconds for which a confirmation lasts. Gossip can take as long, so even the running daemon might not
+know an alias that is created in this time.
 """
 _RECORD = "dns-suffixes"
 """The stored record by which the next daemon finds the maps: this host's network namespace and their IDs."""
 
 
 class SuffixFilter:
-    """Suffixes are in DNS wire form. ``program`` is the program's file descriptor. ``is_inherited``: the map
-    is the previous daemon's, which containers still use.
+    """The loaded program, and its map. Suffixes are in DNS wire form.
+
+    ``program`` is the program's file descriptor. ``is_inherited``: the map is the previous daemon's, which
+    containers still use.
     """
 
     def __init__(self, applied: AppliedSettings) -> None:
         """Raises BpfUnavailable and OSError."""
-        host = str(os.stat("/proc/thread-self/ns/net").st_ino)  # hosts in containers share the kernel's IDs
+        # Map IDs are global, and hosts that run in containers share a kernel. So the record names its host.
+        host = str(os.stat("/proc/thread-self/ns/net").st_ino)
         stored_host, *map_ids = applied.get(_RECORD).split(" ")
         compiled = (files("tulle.host.bpf") / "dns.bpf.o").read_bytes()
         with BpfObject(compiled) as programs, ExitStack() as descriptors:
             found = {}
-            with suppress(FileNotFoundError, ValueError):  # no rule uses them, or the record is damaged
+            with suppress(FileNotFoundError, ValueError):  # the maps are gone, or the record is damaged
                 for name, map_id in zip(_KEPT_MAPS, map_ids, strict=False):
                     fd = libbpf().call("bpf_map_get_fd_by_id", int(map_id))
                     descriptors.callback(os.close, fd)
@@ -92,7 +98,10 @@ class SuffixFilter:
 
     def replace(self, suffixes: set[bytes], keep_others: bool = False) -> bool:
         """Write the complete set, and delete all other suffixes unless ``keep_others``. Returns False if the
-        kernel refuses one. New suffixes are written first, as they may replace a shorter one.
+        kernel refuses a suffix.
+
+        New suffixes are written before old ones are deleted, so that a name that both match is never taken
+        for external.
         """
         is_complete = self.add(suffixes)
         for key in () if keep_others else self._keys - set(map(_key, suffixes)):

@@ -1,8 +1,9 @@
 """DNS over TCP, for answers that are too long for UDP (RFC 7766).
 
-Queries of one connection are answered one after another. Idle connections are closed after a timeout. If
-there are too many, the container with the most loses one. A connection whose query may wait for other hosts
-can be evicted like an idle one, so that it never keeps out a query for an external name.
+Queries of one connection are answered one after another. Idle connections are closed after a timeout. At
+``MAX_CONNECTIONS``, a new connection evicts a connection of the container that has the most, preferably an
+idle one. A connection whose query waits for other hosts' names is treated as idle, so that it never keeps out
+a query for an external name.
 """
 
 import asyncio
@@ -28,14 +29,15 @@ IDLE_AFTER = 10.0
 _BATCH = 8
 """Connections to accept before the event loop continues. A whole backlog would exceed ``MAX_CONNECTIONS``,
 and displace clients whose query was not read yet."""
-_RETRY_DELAY = 1.0
-_HIGH_DESCRIPTOR = 4096
+_RETRY_DELAY = 1.0  # seconds after ``accept`` has failed
+_HIGH_DESCRIPTOR = 4096  # see ``_renumbered``
 
 
 class TcpPort:
-    """Accepts TCP connections on a bound socket, and answers their DNS queries. ``forward`` gets the queries
-    that ``resolver`` does not answer, and all from source ports of ``deferred_from`` or above: those may have
-    been meant for another server, which must be checked first.
+    """Accepts TCP connections on a bound socket, and answers their DNS queries.
+
+    ``forward`` gets the queries that ``resolver`` does not answer. It also gets all queries from source port
+    ``deferred_from`` upwards, which may have been meant for another server (``UNVERIFIED_PORTS``).
     """
 
     def __init__(
@@ -52,8 +54,11 @@ class TcpPort:
         self.queries = 0
 
     def start(self) -> None:
-        """Start answering. ``asyncio.Server`` would drop the connections that it sets up while it closes
-        (https://github.com/python/cpython/issues/109564)."""
+        """Start answering.
+
+        This does not use ``asyncio.Server``, which drops the connections that it is still setting up when it
+        is closed (https://github.com/python/cpython/issues/109564).
+        """
         asyncio.get_running_loop().add_reader(self._socket, self._accept, _BATCH)
 
     @property
@@ -68,7 +73,9 @@ class TcpPort:
             asyncio.get_running_loop().remove_reader(self._socket)
 
     def stop_listening(self) -> None:
-        """Accept only the connections in the backlog, which closing the socket would reset."""
+        """Close the listening socket. The connections in its backlog are accepted first, or they would be
+        reset.
+        """
         self._accept(socket.SOMAXCONN)
         self.pause()
         self._socket.close()
@@ -98,7 +105,7 @@ class TcpPort:
 
         def drop() -> None:
             writer.transport.abort()
-            task.cancel()  # a held query would not notice the closed connection
+            task.cancel()  # a waiting query would not notice the closed connection
 
         if self._limit.enter(writer, connection.fileno(), drop, source=client[0]):
             await self._serve(reader, writer, client)
@@ -138,10 +145,12 @@ class TcpPort:
 
 
 def _renumbered(listener: socket.socket) -> socket.socket:
-    """Move a listener above its connections: Linux closes a dead process's highest descriptors first.
+    """Give a listener a higher descriptor than its connections, so that it is closed first if the daemon
+    dies.
 
-    Otherwise a client that has lost its connection connects to the dead process again, and loses its last
-    attempt. Go's resolver then reports the other half of an A and AAAA lookup as the whole answer.
+    Linux closes a dead process's highest descriptors first. If a connection were closed before the listener,
+    its client would reconnect to the dying process, and so waste its last attempt. Go's resolver looks up A
+    and AAAA records together, and would then report the one successful half as the whole answer.
     """
     with listener:
         lowest = min(_HIGH_DESCRIPTOR, file_limit() // 2)

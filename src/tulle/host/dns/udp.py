@@ -1,9 +1,11 @@
 """DNS over UDP: reads and answers queries.
 
-Clients ignore a reply that does not come from the address that they have asked. So the kernel returns the
-destination of each query (``IP_PKTINFO``), and gets it again with the reply. A socket that is bound to one
-address also replies through the interface of the query. The routing table would send every packet from that
-address to tulle's bridge, even if the client is on another bridge.
+Clients ignore a reply that does not come from the address that they have asked. So each query is read with
+its destination address (``IP_PKTINFO``), which becomes the source of the reply.
+
+A socket that is bound to one address also replies through the interface on which the query arrived. Otherwise
+the routing table would send every packet from that address to tulle's bridge, even if the client is on
+another bridge.
 """
 
 import functools
@@ -55,18 +57,19 @@ _Control = list[tuple[int, int, bytes]]
 """The ancillary data of ``recvmsg``: the query's destination address and interface."""
 
 QUERIES_PER_TURN = 64
-"""So many queries take less than a millisecond. Then the event loop does other work."""
+"""Queries to answer before the event loop does other work. They take less than a millisecond."""
 MAX_QUERY_SIZE = 4096
 """Longer queries are truncated."""
 _CONTROL_SIZE = socket.CMSG_SPACE(20)
 _RECEIVE_BUFFER = 1 << 20
 """Bytes for queries that arrive while the event loop is busy, or while the daemon restarts."""
 _SEND_BUFFER = 8 << 20
-"""Bytes for replies. Those to a container that is gone wait for ARP: up to 208 KiB each, for 3 seconds.
-While the buffer is full, no client gets a reply."""
+"""Bytes for replies. Replies to a container that is gone stay in the buffer while ARP fails: for 3 seconds,
+and up to 208 KiB for each such container. While the buffer is full, no client gets a reply.
+"""
 
 _SO_MEMINFO = 55
-_MEMINFO = struct.Struct("=I28xI")
+_MEMINFO = struct.Struct("=I28xI")  # the first and the ninth value: bytes queued, and drops
 
 
 class Backlog(NamedTuple):
@@ -124,7 +127,9 @@ class UdpPort:
         )
 
     def _answer(self) -> bool:
-        """Returns whether a query was forwarded, which needs the event loop."""
+        """Handle the queries in the socket. Returns whether one was forwarded, and so the event loop has
+        work.
+        """
         has_forwarded = False
         for _ in range(QUERIES_PER_TURN):
             try:
@@ -140,7 +145,7 @@ class UdpPort:
             reply = self._resolver.answer_udp(query, _packed(client[0]))
             is_deferred = client[1] >= self._deferred_from and len(query) >= HEADER
             if isinstance(reply, bytes) and not is_deferred:
-                if self.on_answer is not None and not reply[3] & 15:
+                if self.on_answer is not None and not reply[3] & 15:  # no error code
                     self.on_answer(client, query)
                 self._send(control, client, reply)
             elif is_deferred or reply is not Verdict.DROP:

@@ -1,8 +1,8 @@
 """Forwards DNS queries to the host's own DNS servers.
 
-The servers are tried in the order of the file, because the first may know names that the others do not. If a
-server does not answer within NEXT_AFTER, the next one is queried as well, and the first useful reply is used.
-A server that did not answer is tried last for some time.
+The servers are tried in the order of the host's resolv.conf, because the first may know names that the others
+do not. If a server does not answer within NEXT_AFTER, the next one is queried as well, and the first useful
+reply is used. A server that did not answer is tried last for some time.
 """
 
 import itertools
@@ -49,14 +49,18 @@ class Gateway(Protocol):
     async def forward(
         self, client: Endpoint, server: IPv4Address | IPv6Address | None, query: bytes, tcp: bool
     ) -> bytes | None:
-        """The reply to a query for this ``server`` (None: the host's servers); None if that should get it."""
+        """The gateway's reply to a query that ``client`` has addressed to ``server`` (None: to the host's
+        servers). Returns None if the gateway does not apply, and the caller should ask that server.
+        """
 
 
 class Upstream:
     """The servers in the host's resolv.conf, which may change at any time.
 
-    ``timeout`` is the limit for one query in seconds; ``is_self`` returns whether an address belongs to our
-    server. It also owns the two queues that all of the daemon's DNS ports share: ``held`` for queries that
+    ``timeout`` is the limit for one query in seconds; ``is_self`` returns whether an address belongs to
+    tulle's own server, which is skipped.
+
+    This object also owns the two queues that all of the daemon's DNS ports share: ``held`` for queries that
     may have to wait until this host knows more names, and ``queue`` for all others that are forwarded.
     """
 
@@ -70,9 +74,9 @@ class Upstream:
         self._timeout = timeout
         self._is_self = is_self
         self.port = port
-        self._avoided_until: dict[str, float] = {}
+        self._avoided_until: dict[str, float] = {}  # the servers that are tried last
         self._logged_as_silent: set[str] = set()
-        self._last_reply: dict[str, float] = {}
+        self._last_reply: dict[str, float] = {}  # the time of each server's last useful reply
         self._rotations = itertools.count()
 
     @property
@@ -88,7 +92,7 @@ class Upstream:
         return self._in_order(self._file.current())
 
     def names(self, address: str) -> bool:
-        """Whether resolv.conf lists this server, which can be our own."""
+        """Whether the host's resolv.conf lists this address. Unlike in ``servers``, it can be tulle's own."""
         return address in self._file.current().servers
 
     @property
@@ -125,7 +129,9 @@ class Upstream:
         return bare_error(query, dns.rcode.SERVFAIL) if reply is None else answer_to(query, reply)
 
     async def silent(self, seconds: float) -> list[str]:
-        """All servers, if none of them answers anything within this time; else none."""
+        """Test the servers. Returns all of them if none replies within ``seconds``, and otherwise an empty
+        list.
+        """
         servers, deadline = self.servers(), time.monotonic() + seconds
         with Exchange(_ROOT_SERVERS, self.port, False, self._file.current().over_tcp) as exchange:
             for server in servers:
@@ -137,7 +143,10 @@ class Upstream:
         return servers
 
     async def _race(self, servers: list[str], query: bytes, tcp: bool, content: ResolvConf) -> bytes | None:
-        """Query one server after another until one says NOERROR or NXDOMAIN; else return the last error."""
+        """Query one server after another, and return the first reply that says NOERROR or NXDOMAIN.
+
+        Without such a reply, return the last error reply; None if no server has replied.
+        """
         started = time.monotonic()
         deadline = started + max(self._timeout, content.timeout)
         waiting = deque(servers * ROUNDS)
@@ -159,7 +168,10 @@ class Upstream:
         return error
 
     def _avoid_slow(self, asked: Iterable[str], since: float) -> None:
-        """Avoid the servers that let us wait, unless they answered others: some names just take long."""
+        """Try those servers last that have not replied for ``NEXT_AFTER`` seconds.
+
+        A server that has answered another query in that time is spared, because some names just take long.
+        """
         if time.monotonic() - since >= NEXT_AFTER:
             for server in asked:
                 if self._last_reply.get(server, 0) < since:
