@@ -8,9 +8,11 @@ import select
 import time
 
 _TIMEOUT_MS = 5
-"""In this time, the interface must send half of the buffer: that takes 100 to 200 Mbit/s."""
+"""How long to wait. The socket becomes writable when half of its buffer is free, which an interface with 100
+to 200 Mbit/s achieves in this time.
+"""
 _SLOW_FOR = 0.25
-"""Seconds after a timeout in which nothing waits."""
+"""Seconds after a timeout in which datagrams are dropped without waiting."""
 
 
 class Backpressure:

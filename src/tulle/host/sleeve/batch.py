@@ -1,15 +1,15 @@
-"""Splits sleeve datagrams that the kernel received as one batch (UDP GRO) into units.
+"""Splits sleeve datagrams that the kernel has received as one batch (UDP GRO) into units.
 
-The bodies of a unit's datagrams belong together, but a header precedes each of them. So the kernel is told to
-write headers and bodies into two separate buffers, for datagrams of the same size as the last ones. If the
-new ones have another size, they are copied apart here.
+A *unit* is what was encrypted as a whole, and may span several datagrams (``datagram_format``). To decrypt
+it, the bodies of its datagrams must be contiguous, but a header precedes each of them. To avoid a copy, the
+kernel gets a scatter list (iovecs), a *room*, that puts headers and bodies into two separate buffers:
 
     in one piece:  | H0 | body 0 | H1 | body 1 | H2 | body 2 |      datagram n begins at n * stride
     apart:         | H0 | H1 | H2 |                                 header n at n * HEADER.size
                    | body 0 | body 1 | body 2 |                     body n at n * (stride - HEADER.size)
 
-The *stride* is the size of each datagram of a batch, except the last. Each header has the index of its path,
-and the datagram's position in its unit. A *room* is the scatter list (iovecs) into which the kernel writes.
+The *stride* is the size of each datagram of a batch, except the last. A room fits only one stride, so it is
+prepared for the stride of the previous batch. If the new batch has another stride, it is copied apart here.
 """
 
 from typing import NamedTuple
@@ -21,7 +21,7 @@ from tulle.host.sockets.msghdr import Vectors, room
 _BUFFER_SIZE = 1 << 16
 _MAX_CACHED_ROOMS = 8
 _MIN_STRIDE = 256
-"""Smallest size of datagrams for which such buffers are prepared; superframes come in larger ones."""
+"""Smallest stride for which a room is prepared. The datagrams of bulk traffic are larger."""
 
 _MAX_DATAGRAMS = _BUFFER_SIZE // (_MIN_STRIDE - HEADER.size) + 1
 
@@ -29,22 +29,22 @@ NO_INDEX = -1
 
 
 class Unit(NamedTuple):
-    """A complete unit, received in ``number`` datagrams: header fields, the header itself, and the bodies."""
+    """A complete unit. The first four fields are from its header (``datagram_format``)."""
 
-    path: int
+    path: int  # the path's index
     sequence: int
     kind: int
     padding: int
-    header: bytes
-    body: memoryview
-    number: int
+    header: bytes  # of its first datagram
+    body: memoryview  # the bodies of all its datagrams
+    number: int  # how many datagrams it had
 
 
 class Run(NamedTuple):
     """Consecutive datagrams of one unit, ``number`` of them beginning at ``position``.
 
     ``body`` has their contents without headers. ``header`` and ``size`` are the first datagram's header and
-    length; ``path`` is the receiver's index of the path.
+    length; the other fields are from that header (``datagram_format``), where ``path`` is the path's index.
     """
 
     header: bytes
@@ -89,7 +89,7 @@ class Batch:
         self.count = 0
         self.buffer = room(_BUFFER_SIZE)
         self._split_buffers = memoryview(bytearray(HEADER.size * _MAX_DATAGRAMS)), self.buffer
-        """Where a room for a stride lets the kernel write the headers and the bodies."""
+        """The two buffers into which the kernel writes headers and bodies apart."""
         self._plain_room = self.room = Vectors([self.buffer])
         self._split_rooms: dict[int, Vectors] = {}
         """By stride."""
@@ -114,7 +114,7 @@ class Batch:
             self.hold(memoryview(bytearray(b"".join(self.room.pieces)[:size])), stride)
 
     def hold(self, data: memoryview, stride: int) -> None:
-        """Use datagrams in another buffer."""
+        """Make the batch these datagrams, which are in one piece and ``stride`` bytes long."""
         self._data = data
         self._measure(len(data), stride)
 
@@ -131,11 +131,11 @@ class Batch:
         return found[0]
 
     def datagram(self, at: int) -> memoryview:
-        """The complete datagram."""
+        """Datagram number ``at``, with its header."""
         start, size = at * self._stride, min(self._stride, self._size - at * self._stride)
         if self._data is not None:
             return self._data[start : start + size]
-        if self.count > 1:  # the caller needs them in one piece, so stop receiving them apart
+        if self.count > 1:  # the caller wants whole datagrams, so do not receive the next batch apart
             self._expect(0)
         head, body = at * HEADER.size, at * (self._stride - HEADER.size)
         parts = (
@@ -145,7 +145,7 @@ class Batch:
         return memoryview(b"".join(parts))
 
     def whole(self) -> Unit | None:
-        """The unit, if these datagrams are exactly one. None also before headers and bodies are apart."""
+        """The unit, if the batch is exactly one unit of several datagrams, received apart; else None."""
         if self._data is not None or self.count < 2:
             return None
         headers, count = self._headers, self.count

@@ -8,10 +8,10 @@ from tulle.host.sleeve.sendmsg import MAX_MESSAGES
 from tulle.host.sockets.msghdr import Vectors, room
 
 BUFFER = 80_000
-"""Bytes of encrypted units that are sent together: one superframe with its padding."""
+"""Bytes of one buffer for encrypted units. It holds a GSO packet of 64 KB with its padding."""
 
-ALIGN = 4
-_LAYOUTS = 64  # the limit of the cache
+ALIGN = 4  # the size of a chunk is a multiple of this
+_LAYOUTS = 64  # limit for the cached layouts
 
 
 class Layout(Vectors):
@@ -59,7 +59,9 @@ class Opened:
 
 
 class SealBuffers:
-    """Buffers for encryption and decryption, and layouts, created once for each length of a chunk."""
+    """The buffers that paths share: ``opened`` for decrypted units, and a ring of buffers for encrypted units
+    (``place``). It also caches each buffer's ``Layout`` for each chunk size.
+    """
 
     def __init__(self) -> None:
         self.opened = Opened()
@@ -73,7 +75,9 @@ class SealBuffers:
         return self._places[self._next]
 
     def layout(self, source: memoryview, chunk: int) -> Layout:
-        """The layout for chunks of the buffer that ``source`` is a view of, from its beginning."""
+        """The layout that sends the whole buffer underlying ``source``, from its start, in chunks of this
+        size.
+        """
         key = id(source.obj), chunk
         found = self._layouts.get(key)
         if found is None:

@@ -1,8 +1,9 @@
 """The ciphers and key rotation of the sleeve. An *epoch* is the lifetime of one key.
 
 Each direction of a path starts with its own secret. From the secret of an epoch, HKDF derives one key for
-each cipher and the secret of the next epoch. The ends exchange no messages for this, because every header
-contains the epoch. The crypto library is loaded when it is first needed, see ``tulle.hkdf``.
+each cipher and the secret of the next epoch. The sender alone decides when the next epoch begins. It needs no
+message for that, because every datagram's header contains the epoch. The crypto library is loaded when it is
+first needed, see ``tulle.hkdf``.
 """
 
 import time
@@ -20,7 +21,7 @@ TAG = 16
 
 
 class Aead(Protocol):
-    """A cipher with its key, as in the library."""
+    """A cipher with its key: the interface of ``AESGCM`` in the library ``cryptography``."""
 
     def encrypt(self, nonce: bytes, data: Octets, associated_data: Octets) -> bytes:
         """Encrypt ``data``."""
@@ -46,7 +47,7 @@ _PURPOSES = {
 }
 
 LIFETIME = 3600.0
-"""Seconds for which a key encrypts."""
+"""Seconds after which the next epoch begins. ``CAPACITY`` and ``MAX_KEY_BYTES`` can end an epoch earlier."""
 
 CAPACITY = 1 << 28
 """Datagrams that one key encrypts."""
@@ -58,7 +59,9 @@ GRACE = 60.0
 """Seconds for which the previous key still decrypts late datagrams."""
 
 MAX_EPOCHS_AHEAD = 1024
-"""Epochs that a sender may be ahead of the last datagram that arrived, plus one per ``LIFETIME`` since."""
+"""Limit for how many epochs a datagram may be ahead of the newest known epoch. The limit grows by one with
+each ``LIFETIME`` that has passed since that epoch was first seen.
+"""
 
 _EPOCHS = 1 << 16
 """The header has the epoch modulo this number."""
@@ -111,12 +114,14 @@ def nonce(header: bytes | bytearray | memoryview) -> bytes:
 
 
 class SendingKeys:
-    """The current key for encryption, renewed before a limit. ``number``: the first datagram's number."""
+    """The current encryption key of one direction. ``aead`` begins the next epoch when the key reaches a
+    limit of time, datagrams or bytes. ``number`` is the number of the next datagram to send.
+    """
 
     def __init__(self, secret: bytes, seal: Seal, now: float, number: int = 0) -> None:
         self.seal = seal
         self.epoch = 0
-        """As in the header."""
+        """The current epoch modulo ``_EPOCHS``, as the header has it."""
         self._secret = secret
         self._start_epoch(now, number)
 
@@ -137,11 +142,11 @@ class SendingKeys:
 
 
 class ReceivingKeys:
-    """The decryption keys of one direction: of the newest known epoch, briefly the one before, and later
-    ones.
+    """The decryption keys of one direction: for the newest epoch that was seen, for later epochs, and for the
+    previous epoch during ``GRACE`` seconds.
 
-    ``secret`` belongs to ``epoch``, which was current at ``since``. The cost of a forged epoch is limited:
-    each secret is derived once, and only up to ``MAX_EPOCHS_AHEAD``.
+    ``secret`` belongs to ``epoch``, which was current at the time ``since``. A forged header with a later
+    epoch costs only limited CPU time: each secret is derived once, and only up to ``MAX_EPOCHS_AHEAD``.
     """
 
     def __init__(self, secret: bytes, since: float, epoch: int = 0) -> None:
@@ -151,11 +156,11 @@ class ReceivingKeys:
         self._newest_since = since
 
     def position(self) -> tuple[bytes, float, int]:
-        """The arguments for an instance that continues at the newest epoch."""
+        """The constructor's arguments for a new instance that continues at the newest epoch."""
         return self._secrets[self._newest], self._newest_since, self._newest
 
     def aead(self, epoch: int, seal: int, now: float) -> Aead | None:
-        """The cipher for a unit with this epoch and cipher number; None if there is none."""
+        """The cipher for a unit with this epoch and ``Seal``; None if either is not acceptable."""
         if epoch != self._newest:
             epoch = self._unwrap(epoch)
             if epoch < self._newest and now > self._newest_since + GRACE:
@@ -167,7 +172,7 @@ class ReceivingKeys:
         return found if found is not None else self._make(epoch, seal)
 
     def opened(self, epoch: int, now: float) -> None:
-        """A unit of this epoch was authentic."""
+        """Record that a unit of this epoch was authentic. If the epoch is later, it becomes the newest."""
         if epoch == self._newest or (epoch := self._unwrap(epoch)) <= self._newest:
             return
         self._derive(epoch)
@@ -180,7 +185,7 @@ class ReceivingKeys:
             self._keep(lambda key_epoch: key_epoch >= self._newest)
 
     def _unwrap(self, epoch: int) -> int:
-        """The epoch nearest to the newest one that has this value in the header."""
+        """A header has its epoch modulo ``_EPOCHS``. Returns the matching epoch nearest to the newest."""
         return self._newest + (epoch - self._newest + _EPOCHS // 2) % _EPOCHS - _EPOCHS // 2
 
     def _keep(self, is_needed: Callable[[int], bool]) -> None:

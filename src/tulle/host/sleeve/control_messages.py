@@ -1,5 +1,6 @@
-"""Encodes and decodes the ancillary data (cmsg) of the sleeve's UDP socket: the segment size of combined
-datagrams (GSO and GRO), and this host's address.
+"""Encodes and decodes the ancillary data (cmsg) of the sleeve's UDP socket: the size of each datagram in a
+buffer of several (GSO and GRO), and the address of this host from which a datagram is sent, or at which it
+has arrived.
 """
 
 import socket
@@ -12,7 +13,7 @@ from tulle.host.sockets.msghdr import CONTROL_HEAD
 from tulle.host.sockets.socket_addresses import for_socket, from_socket
 
 UDP_GRO, _UDP_SEGMENT = 104, 103
-_SEGMENT, _STRIDE = struct.Struct("=H"), struct.Struct("=i")  # the segment size when sending, and receiving
+_SEGMENT, _STRIDE = struct.Struct("=H"), struct.Struct("=i")  # the datagram size, for sending and receiving
 _INFO_4, _INFO_6 = struct.Struct("=4x4s4x"), struct.Struct("=16s4x")
 """``struct in_pktinfo`` and ``struct in6_pktinfo``, without an interface."""
 

@@ -1,7 +1,7 @@
 """The wire format of the header of each sleeve datagram.
 
-A unit has a frame, several small frames, or a message. It is sent in ``last + 1`` datagrams, whose headers
-differ only in the position::
+A *unit* is what is encrypted as a whole: one frame, several small frames, or a message for the other daemon.
+It is sent in ``last + 1`` datagrams, whose headers differ only in the position::
 
     u64  index      the path, chosen by the receiver; random, and known only to the two ends
     u64  sequence   16 bits epoch of the key, 48 bits number of the unit's first datagram on this path
@@ -10,8 +10,8 @@ differ only in the position::
     u8   last       position of the unit's last datagram
     u8   padding    the number of zero bytes after the encrypted unit, which make its datagrams equally long
 
-The header of position 0 is the additional data of the encryption, and the sequence is its nonce. So a changed
-header makes the unit incomplete or its authentication fail.
+The header at position 0 is authenticated as the cipher's associated data, and the sequence is the nonce. So a
+changed header makes the unit incomplete or its authentication fail.
 """
 
 import struct
@@ -20,7 +20,7 @@ from enum import IntEnum
 HEADER = struct.Struct(">QQBBBB")
 INDEX = struct.Struct(">Q")
 MAX_DATAGRAMS = 256
-"""Limit for one unit; a GSO buffer holds fewer."""
+"""Limit for the datagrams of one unit. The kernel's own limit for one GSO buffer is lower."""
 
 EPOCH_SHIFT = 48
 NUMBERS = (1 << EPOCH_SHIFT) - 1
@@ -34,12 +34,11 @@ KIND, SEAL = 0x0F, 0xF0
 
 
 class Kind(IntEnum):
-    """The content of a unit: one frame of the TAP device, several of them (each after its length as u16), or
-    a message with its attachments (each after its length as u16, then zeros)."""
+    """The content of a unit."""
 
-    FRAME = 1
-    FRAMES = 2
-    MESSAGE = 3
+    FRAME = 1  # one frame of the TAP device
+    FRAMES = 2  # several frames, each after its ``LENGTH``
+    MESSAGE = 3  # a message and its attachments, each after its ``LENGTH``, and then zeros as padding
 
 
 LENGTH = struct.Struct(">H")
@@ -53,7 +52,8 @@ def headers(first: bytes, count: int) -> bytearray:
 
 
 def continues(some: memoryview, position: int) -> bool:
-    """Whether these headers belong to consecutive datagrams of one unit, beginning at ``position``.
+    """Whether these concatenated headers belong to consecutive datagrams of one unit, beginning at
+    ``position``.
 
     They are compared in one operation, because a loop would take longer than decryption.
     """

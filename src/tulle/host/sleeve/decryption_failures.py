@@ -7,13 +7,15 @@ from typing import NamedTuple
 from tulle.mesh.peername import PeerName
 
 REPAIR_AFTER, REPORT_AFTER = 10.0, 30.0
-"""Seconds without a success. Shorter failures are usual while the key of a restarted daemon spreads."""
-FORGET_AFTER = 120.0
-_MIN_FAILURES = 5
+"""Seconds of failures without a success after which this host renews its key, and after which it reports the
+peer. Shorter failures are normal while the new key of a restarted daemon spreads.
+"""
+FORGET_AFTER = 120.0  # seconds after a peer's last failure
+_MIN_FAILURES = 5  # fewer are ignored, however far apart they are
 
 
 class _Streak(NamedTuple):
-    first: float
+    first: float  # the times of the first and the latest failure
     last: float
     failures: int
 
@@ -32,7 +34,10 @@ class DecryptionFailures:
         self._streaks.pop(peer, None)
 
     def lasting(self, seconds: float, now: float) -> list[PeerName]:
-        """The peers that have failed for so long. Call it regularly: it also forgets silent peers."""
+        """The peers whose failures have lasted for at least ``seconds``.
+
+        Call it regularly: it also forgets the peers that no longer send.
+        """
         self._streaks = {
             peer: streak for peer, streak in self._streaks.items() if now < streak.last + FORGET_AFTER
         }

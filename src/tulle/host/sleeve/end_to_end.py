@@ -1,22 +1,24 @@
 """Encrypts frames end to end when they travel through a relay, so that the relay cannot read them.
 
-A frame from this host that reaches its destination over a relay is encrypted like on any path (``sending``).
-But its datagrams are not sent by the socket. They are packed into another frame (``relayed_datagrams``),
-which takes the route of the original one, and looks to relays like any frame between the two hosts. The
-destination unpacks and decrypts the datagrams (``receiving``).
+A frame from this host that reaches its destination over a relay is encrypted into datagrams, like on any path
+(``sending``). But the socket does not send these datagrams. They are packed into another frame
+(``relayed_datagrams``), which takes the route of the original frame, and looks to relays like any frame
+between the two hosts. The destination unpacks and decrypts the datagrams (``receiving``).
 
 A *session* covers frames from one sender to one receiver. The sender chooses a random number for it. Each
 datagram has this number in the header field that otherwise identifies the path. The session's secret is
 derived from this number and the secret that both ends share, so no message is needed before the first frame.
 
+The sender ends its session for good when a key changes, or when it loses the peer or the path to the relay.
+This protects a VM that is reset to a snapshot: it would repeat nonces if it continued the session, but the
+reset also makes it lose its paths.
+
 The receiver remembers ended sessions, to reject replays. It is *crowded* when one peer has used so many
 sessions with our current key pair that this list could fill up. A new key pair lets it forget them.
 
-The sender ends its session for good when a key changes, or when it loses the peer or the path to the relay. A
-VM that returns to a snapshot loses its paths, and would repeat nonces if it continued.
-
-A packet of the containers' MTU takes two such datagrams, and so is lost twice as often. MSS clamping avoids
-that for TCP. A connection keeps its MSS, so it is not clamped while a direct path may still follow.
+Because of the additional headers, a packet of the containers' full MTU needs two datagrams, and so is lost
+twice as often. For TCP, MSS clamping avoids that. But a connection keeps its lower MSS for good, so it is
+clamped only if no direct path to the peer is expected.
 """
 
 import secrets
@@ -42,7 +44,9 @@ from tulle.host.sleeve.vnet_header import ETHERNET, HOPS, PREFIX, ROUTE
 from tulle.mesh.peername import PeerName
 
 GROUP = 8
-"""Datagrams that are encrypted together; it is fixed, because the loss on the whole route is not measured."""
+"""Limit for the datagrams that are encrypted together. Other paths adapt it to their packet loss, but the
+loss on a whole relayed route is not measured.
+"""
 
 _UNUSED_ADDRESS = UdpAddress("0.0.0.0", 0)
 _DST, _SRC = 1, 2  # positions in ``ROUTE``, the header before each frame
@@ -63,13 +67,12 @@ class EndToEndOutputs(Protocol):
 
 
 class _Sender(msgspec.Struct):
-    """Our session with a peer. ``outward`` encrypts frames into datagrams, and ``packets`` packs these into
-    frames for ``relay``, the short id of the first hop. ``pairing``: the keys of both ends."""
+    """Our session with one peer."""
 
-    pairing: Pairing
-    relay: int
-    packets: RelayedDatagrams
-    outward: PathSender
+    pairing: Pairing  # the keys of both ends
+    relay: int  # the short id of the first hop
+    packets: RelayedDatagrams  # packs the datagrams into frames for the relay
+    outward: PathSender  # encrypts frames into datagrams
 
 
 class EndToEndEncryption:
@@ -111,27 +114,31 @@ class EndToEndEncryption:
         self._senders = {peer: sender for peer, sender in self._senders.items() if sender.relay != neighbour}
 
     def needs_new_key(self) -> bool:
-        """Whether our key pair should be renewed early. Peers of all versions then begin new sessions."""
+        """Whether our key pair should be renewed early: a peer's frames do not decrypt, or we are crowded.
+
+        A new key makes peers of all versions begin new sessions, which repairs both.
+        """
         return bool(self._failures.lasting(REPAIR_AFTER, self._clock())) or self._is_crowded
 
     def undecryptable_peers(self) -> list[PeerName]:
-        """The peers whose frames still do not decrypt after the time for that repair."""
+        """The peers whose frames still do not decrypt, although a new key has had time to repair that."""
         return self._failures.lasting(REPORT_AFTER, self._clock())
 
     # Out
 
     def send(self, frame: memoryview, alone: bool = False) -> bool:
-        """Encrypt or drop a frame that goes over a relay. False: the caller forwards it as it is.
+        """Encrypt and send a frame that goes over a relay. Returns False if the caller must send it as it is.
 
-        That is the result for frames of other hosts, in an unencrypted cluster, and for ``keyless`` peers,
-        which are no members and have never announced a key (Weave Net). A frame to any other peer whose key
-        is missing is dropped, and counted in ``without_key``.
+        That applies to frames that this host only relays, to an unencrypted cluster, and to ``keyless``
+        peers, which are not members and have never announced a key (Weave Net). A frame to any other peer
+        whose key is missing is dropped, and counted in ``without_key``.
 
         ``alone``: the frame is small and no others wait, so it needs no ``flush``; see ``paths.Path.alone``.
         """
         hops_left, dst, src, via = ROUTE.unpack_from(frame)
         peer = self._outputs.names.get(dst)
-        # The source's short id cannot identify our frames: another host may just have taken it.
+        # Our own frames still have the full hop limit. Their source's short id would not identify them,
+        # because another host may just have taken that id.
         is_in_transit = hops_left < HOPS
         if is_in_transit or self._settings is None or peer in self._settings.keyless:
             return False
@@ -154,7 +161,7 @@ class EndToEndEncryption:
         self._unflushed.clear()
 
     def _sender(self, peer: PeerName, relay: int) -> _Sender | None:
-        """The session with a peer over this relay; None if the peer has no valid key."""
+        """The session with a peer over this relay, which is begun if necessary; None without a valid key."""
         sender = self._senders.get(peer)
         if sender is not None and sender.relay == relay:
             return sender

@@ -1,8 +1,9 @@
 """An asyncio event loop with a faster path for a few busy sockets.
 
-For each event, asyncio builds two lists and checks all its timers before it waits again. For single frames
-this takes longer than transporting them. The functions registered here are called inside the wait,
-repeatedly, until another descriptor is ready, a timer is due, or one of them reports work for the loop.
+For each event, asyncio builds two lists and checks all its timers before it waits again. For a single frame
+of the sleeve, this takes longer than forwarding the frame. So ``add_reader`` registers a function that the
+selector calls itself, whenever its descriptor is readable. The selector returns to asyncio only when another
+descriptor is ready, a timer is due, or such a function reports work for the loop.
 """
 
 import asyncio
@@ -31,7 +32,8 @@ Serve = Callable[[], bool]
 class DirectSelector(selectors.EpollSelector):
     """An asyncio selector that serves the registered busy descriptors itself, inside ``select``.
 
-    ``_all`` is an outer epoll. It has the busy descriptors, and the inherited epoll with asyncio's own.
+    It waits on a second epoll, ``_all``. That contains the busy descriptors, and the base class's epoll,
+    which has all of asyncio's own descriptors.
     """
 
     def __init__(self) -> None:
@@ -98,8 +100,9 @@ class DirectLoop(asyncio.SelectorEventLoop):
     ) -> asyncio.TimerHandle:
         """See ``asyncio.loop``. Timers of a second or more are coalesced to full seconds.
 
-        So an idle process wakes up once for everything. A timer may fire slightly early, so that periodic
-        work is not rounded up by a second each time. ``call_at`` and ``asyncio.timeout`` are exact.
+        So an idle process wakes up once for all timers in a second. A timer may fire slightly early
+        (``_EARLIER``). Otherwise periodic work, which sets its next timer just after a full second, would be
+        delayed by a further second each time. ``call_at`` and ``asyncio.timeout`` are exact.
         """
         when = self.time() + delay
         if delay >= 1:

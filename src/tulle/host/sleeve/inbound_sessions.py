@@ -1,12 +1,14 @@
 """Tracks the end-to-end encrypted sessions in which one peer sends to this host over a relay, and rejects
-replayed ones.
+replayed datagrams. ``end_to_end`` explains sessions.
 
-A relay can repeat a session for as long as its keys are valid. So the position of an ended session is
-remembered until our key pair expires.
+The sender picks a random number for each session, and derives its key from that number and a ``Pairing``: one
+key pair of this host, and one of the sender. Several pairings are valid while keys are renewed, and a
+datagram does not say which it uses. So a new session tries all of them as candidates, until one decrypts.
 
-The sender picks a random number for each session, and derives its key from that number and a ``Pairing``.
-Several pairings are valid while keys are renewed, and a datagram does not say which it uses. So a new session
-tries all of them as candidates, until one decrypts. A ``Run`` is consecutive datagrams of one unit.
+A relay could record a session, and replay it for as long as its keys are valid. So when a session ends here,
+its next datagram number is remembered until our key pair expires.
+
+A ``Run`` is consecutive datagrams of one unit, which is what was encrypted as a whole.
 """
 
 from collections.abc import Callable
@@ -22,7 +24,7 @@ from tulle.host.sleeve.receiving import PathReceiver
 from tulle.mesh.peername import PeerName
 
 MAX_SESSIONS = 8
-"""Limit for open sessions."""
+"""Limit for the open sessions of one peer. A further session ends the oldest."""
 
 MAX_REMEMBERED = 1024
 """Limit for ended sessions. Our key pair is renewed long before it is reached, see ``is_crowded``."""
@@ -102,13 +104,14 @@ class InboundSessions:
         """Returns the frames that these datagrams complete, and the number of dropped datagrams."""
         session = self._open.get(run.path) or self._begin(run.path)  # ``path`` is the session number
         if session is None:
-            return [], run.number  # all its datagrams
+            return [], run.number  # all datagrams of the run are dropped
         dropped = session.receiver.dropped
         return session.take(run), session.receiver.dropped - dropped
 
     def _begin(self, number: int) -> _Session | None:
+        """Open a new session, or continue an ended session. None if that has no valid keys any more."""
         if number in self._ended and self._ended[number].pairing not in self._secrets:
-            return None  # it has ended, and its keys are no longer valid
+            return None
         session = _Session(self._opened, self._clock, self._ended.pop(number, None))
         if session.pairing is None:
             self._set_candidates(number, session)
@@ -139,6 +142,10 @@ class InboundSessions:
             self._ended[number] = _Ended(session.pairing, session.receiver.next, keys.position())
 
     def _prune_ended(self) -> None:
+        """Forget the ended sessions whose key pair has expired, and the oldest beyond ``MAX_REMEMBERED``.
+
+        This also updates ``is_crowded``.
+        """
         latest = list(self._ended.items())[-MAX_REMEMBERED:]
         self._ended = {
             number: ended for number, ended in latest if ended.pairing.generation in self._generations

@@ -11,8 +11,8 @@ from tulle.host.sleeve.ciphers import GRACE, ReceivingKeys
 
 
 class Keyring:
-    """Orders a sender's possible keys by likelihood. ``current``: the keys that the sender is known
-    to use.
+    """Orders a sender's possible keys by likelihood: ``current``, which the sender is known to use, then the
+    candidates to which it may change, and then the previous keys, for late datagrams.
     """
 
     def __init__(self, current: ReceivingKeys | None = None) -> None:

@@ -1,5 +1,7 @@
 """Lowers the maximum segment size (MSS) that a TCP SYN announces, as routers do in front of a tunnel.
 
+``end_to_end`` uses it, so that each TCP segment fits into one relayed datagram.
+
 Frames begin with the TAP device's offload header, whose first byte has the flags. In a TCP header, byte 12
 has the header length, byte 13 the flags, and the checksum is at 16.
 """
@@ -37,7 +39,9 @@ def clamp_mss(frame: memoryview, max_frame: int) -> None:
 
 
 def _tcp_header(frame: memoryview) -> int | None:
-    """The offset of a complete TCP header; None also for fragments and after IPv6 extension headers."""
+    """The offset of a complete TCP header; None if there is none, for IP fragments, and behind IPv6 extension
+    headers.
+    """
     ip = network_header(frame)
     if ip is None:
         return None

@@ -34,8 +34,8 @@ _RNG = SystemRandom()
 
 
 class _PathKeys:
-    """Lets ``KeyRenewal`` install new secrets for receiving and sending. It does not refer to the path, so a
-    closed path frees its keys immediately.
+    """Lets ``KeyRenewal`` install new secrets for receiving and sending. This is a separate class to avoid a
+    reference cycle with ``Native``, so a closed path frees its keys immediately.
     """
 
     def __init__(self, sender: PathSender, keyring: Keyring, clock: Callable[[], float]) -> None:
@@ -49,7 +49,10 @@ class _PathKeys:
 
 
 class Native:
-    """Implements ``paths.Path`` and ``receiving.UnitHandler``."""
+    """A path to a tulle peer, made of a ``PathSender`` and a ``PathReceiver``.
+
+    It implements ``paths.Path`` and ``receiving.UnitHandler``.
+    """
 
     def __init__(
         self,
@@ -73,8 +76,9 @@ class Native:
             keys = _PathKeys(self._sender, keyring, clock)
             self._renewal = KeyRenewal(keys, _RNG, renewal_time(clock(), format.send_index))
         self._receiver = PathReceiver(keyring, buffers.opened, clock)
-        self._source = _NOWHERE  # of the latest run, for ``message_received``
-        self._size = 0  # the datagram size of that run
+        # The sender and the datagram size of the latest ``take``, for ``message_received``:
+        self._source = _NOWHERE
+        self._size = 0
         # Bound directly, which saves a call for each frame.
         self.set_target = self._sender.set_target
         self.frame = self._sender.frame
@@ -84,7 +88,8 @@ class Native:
 
     def message(self, order: SendMessage) -> None:
         """Send a message, with any pending key renewal messages as its attachments."""
-        if self._renewal is None or order.size:  # a padded probe may be too large for the path
+        # A probe that is padded to a ``size`` tests the MTU and may well be lost, so it gets no attachments.
+        if self._renewal is None or order.size:
             self._sender.message(order)
         else:
             self._sender.message(order, self._renewal.messages(self._clock()))
@@ -106,7 +111,7 @@ class Native:
     def message_received(self, message: bytes, *attachments: bytes) -> None:
         if self._renewal is not None:
             try:
-                for attachment in attachments[:2]:  # a reply and a request
+                for attachment in attachments[:2]:  # at most a reply and a request
                     self._renewal.receive(attachment, self._clock())
             except BadMessage:
                 self._receiver.dropped += 1

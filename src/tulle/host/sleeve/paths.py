@@ -9,7 +9,7 @@ from tulle.host.sleeve.udp import UdpSocket
 from tulle.mesh.peername import PeerName
 
 SMALL = 256
-"""Bytes of a frame with its headers that fits into one datagram on every path."""
+"""A frame of up to this many bytes, including its headers, fits into one datagram on every path."""
 
 
 class Path(Protocol):
@@ -45,7 +45,7 @@ class Path(Protocol):
 
 
 class PathOutputs(Protocol):
-    """The outputs of a path: the sleeve's socket, the kernel and the pure part."""
+    """Where a path sends its results: to the sleeve's socket, to the kernel, and to ``datapath.sleeve``."""
 
     @property
     def socket(self) -> UdpSocket:
@@ -58,13 +58,14 @@ class PathOutputs(Protocol):
         """
 
     def deliver_plain(self, frame: bytes, dst: PeerName, src: PeerName, peer: PeerName) -> bool:
-        """Pass one Ethernet frame without headers to the kernel; it comes from ``src`` and goes to ``dst``.
+        """Pass one Ethernet frame without headers to the kernel; it is from ``src`` to ``dst``, and has
+        arrived from the neighbour ``peer``.
 
         Returns False if it is dropped.
         """
 
     def report(self, report: ReceivedMessage | SendRefused) -> None:
-        """Report an event to the pure part."""
+        """Report an event to ``datapath.sleeve``, which controls the paths."""
 
     @property
     def names(self) -> Mapping[ShortId, PeerName]:

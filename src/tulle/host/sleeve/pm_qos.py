@@ -27,7 +27,9 @@ _NO_SLEEP = struct.pack("@i", 0)
 
 
 class PmQos:
-    """The device is open, and a timer runs, only while many single frames arrive."""
+    """Counts single frames, and opens the device when ``MIN_FRAMES`` arrive within a ``WINDOW``. A timer then
+    checks each window, and closes the device as soon as there are fewer.
+    """
 
     def __init__(self, device: str = DEVICE, clock: Callable[[], float] = time.monotonic) -> None:
         self._device = device

@@ -1,5 +1,8 @@
 """Reassembles the sleeve's units from the UDP datagrams that carry them.
 
+A *unit* is what was encrypted as a whole (``datagram_format``), so it can only be decrypted when all its
+datagrams have arrived.
+
 The number and size of incomplete units are limited, because an attacker who sees a path's index could start
 units without end. The oldest unit is dropped first.
 """
@@ -10,7 +13,7 @@ MAX_UNITS = 32
 """Limit for the incomplete units of one path."""
 
 MAX_SIZE = 66_000
-"""Bytes of a unit: a superframe with its headers and authentication tag."""
+"""Limit for the bytes of a unit: a superframe with its headers and authentication tag."""
 
 TIMEOUT = 1.0
 """Seconds within which all datagrams of a unit must arrive."""
@@ -31,7 +34,7 @@ class Reassembly:
     def __init__(self) -> None:
         self._units: dict[bytes, _Unit] = {}
         self.dropped = 0
-        """Received datagrams of units that were dropped."""
+        """The number of datagrams that had arrived for units that were dropped while still incomplete."""
 
     def __len__(self) -> int:
         return len(self._units)

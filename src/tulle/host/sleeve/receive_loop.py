@@ -29,7 +29,7 @@ class DatagramHandler(Protocol):
         """Handle a single datagram, with the lowest latency."""
 
     def release_buffers(self) -> None:
-        """The buffers of all datagrams passed before will be overwritten."""
+        """Finish with all datagrams that were passed so far, because their buffers will be overwritten."""
 
 
 class ReceiveLoop:
@@ -86,7 +86,7 @@ class ReceiveLoop:
         return False
 
     def _receive_many(self) -> bool:
-        """Read with one system call, for the highest throughput. Returns False if no read is large."""
+        """Fill several batches with one system call, for throughput. Returns whether any read was large."""
         reads = self._socket.receive([batch.room for batch in self._batches])
         for batch, (size, stride, source) in zip(self._batches, reads, strict=False):
             if size:

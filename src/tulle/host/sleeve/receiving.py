@@ -1,11 +1,12 @@
 """The inbound direction of a sleeve path: from datagrams to frames.
 
-Units are reassembled, checked against the replay window, and decrypted if the path has keys. On such a path,
-only an authenticated unit advances the window.
+A *unit* is what was encrypted as a whole, and may span several datagrams (``datagram_format``). ``take`` gets
+a ``Run``, consecutive datagrams of one unit, and collects runs until the unit is complete. ``open`` checks
+the unit against the replay window, and decrypts it if the path has keys. On such a path, only an
+authenticated unit advances the window. The frames or the message in the unit then go to a ``UnitHandler``.
 
-A ``Run`` is consecutive datagrams of one unit. In a run and a unit, ``number`` is a count of datagrams.
-``sequence`` has the key epoch and the datagram number (``NUMBERS``), and ``kind`` the content (``KIND``) and
-the cipher (``SEAL``). To *open* is to decrypt.
+In a ``Run`` and a ``Unit``, ``number`` is a count of datagrams. ``sequence`` has the key epoch and the
+datagram number (``NUMBERS``), and ``kind`` the content (``KIND``) and the cipher (``SEAL``).
 """
 
 import time
@@ -24,8 +25,9 @@ from tulle.host.sleeve.reassembly import Reassembly
 
 class UnitHandler(Protocol):
     def frames_received(self, frames: list[memoryview]) -> None:
-        """Handle frames for the TAP device. Their buffers may be overwritten. They are valid until the buffer
-        for decrypted units is cleared, or the next datagrams are received."""
+        """Handle frames for the TAP device. The handler may overwrite them. They are valid only until the
+        buffer for decrypted units is cleared, or the next datagrams are received.
+        """
 
     def message_received(self, message: bytes, *attachments: bytes) -> None:
         """Handle a message for the daemon. Messages of a key renewal may be attached."""
@@ -55,10 +57,10 @@ class PathReceiver:
         return self._window.next
 
     def count(self, sent: int) -> PathCounters:
-        """The packet counters.
+        """The packet counters; ``sent`` comes from the sending half. Also expires old units and keys.
 
-        Datagrams of incomplete units also count as received. They may be forged, so the number is limited to
-        those that were sent.
+        The datagrams of units that never became complete are counted as received too. They are not
+        authenticated and may be forged, so the total is capped at the number that the other end has sent.
         """
         now = self._clock()
         self._reassembly.expire(now)
@@ -137,6 +139,7 @@ class PathReceiver:
 
 
 def _plain_contents(unit: Unit) -> memoryview | None:
+    """The contents of a unit on an unencrypted path, without padding; None if the unit is invalid."""
     _, _, kind, padding, _, body, _ = unit
     size = len(body) - padding
     if kind & SEAL or size <= 0 or (padding and any(body[size:])):

@@ -1,9 +1,9 @@
 """Packs the end-to-end encrypted datagrams of the sleeve into Ethernet frames, so that other hosts relay them
 like container traffic, but cannot read them.
 
-The frame contains an IPv4/UDP packet, or a GSO superframe of many, with addresses that no host uses
-(RFC 7600). The receiver recognizes it by its MAC address. Two headers of the TAP device precede it: the
-offload header, and the route.
+The frame contains one IPv4/UDP packet or, for several datagrams, a GSO packet (a *superframe*). Its IP
+addresses are dummies (RFC 7600), and the receiver recognizes it by its destination MAC address. Like every
+frame of the TAP device, it begins with the offload header and the TAP header (``vnet_header``).
 """
 
 import struct
@@ -28,7 +28,7 @@ _DUMMY_ADDRESS = bytes((192, 0, 0, 8))
 _UDP_PROTOCOL = 17
 _PORT = 6783
 HEADERS = _IP.size + _UDP.size
-"""Bytes of the headers of a packet."""
+"""Bytes of the IP and UDP headers."""
 _PAYLOAD = PREFIX + ETHERNET + HEADERS  # the offset of the datagrams; ``PREFIX``: the TAP device's headers
 _MIN_STRIDE = 48  # a superframe with shorter datagrams is ignored
 _FIELDS = struct.Struct(f">{PREFIX + 12}x2sB{_IP.size + 3}xH2x")
@@ -43,7 +43,7 @@ class RelayedDatagrams:
     """Stands in for the sleeve's socket (``udp.Datagrams``): it puts datagrams into frames, and calls
     ``forward`` with each frame and the short id of the first relay. Socket addresses and options are ignored.
 
-    ``place`` is the buffer for one frame, of ``MAX_FRAME`` bytes.
+    ``place`` is the buffer in which each frame is built, of ``MAX_FRAME`` bytes.
     """
 
     def __init__(self, place: memoryview, forward: Callable[[memoryview, int], None]) -> None:
@@ -76,7 +76,9 @@ class RelayedDatagrams:
 
 @lru_cache(maxsize=256)
 def _headers(route: tuple[int, int, int], size: int, length: int) -> bytes:
-    """All headers before the payload; ``length`` is the length of each datagram, 0 for a single one."""
+    """All headers before a payload of ``size`` bytes. ``length``: of each datagram in it; 0 if there is only
+    one.
+    """
     size += _UDP.size
     # For a superframe, the kernel completes the ``partial`` UDP checksum.
     partial, offload = 0, Vnet()

@@ -1,6 +1,8 @@
-"""Splits TCP and UDP superframes into segments, as the kernel would when it sends them (GSO).
+"""Splits TCP and UDP *superframes* (GSO packets of up to 64 KB) into segments, as the kernel would.
 
 Each segment gets a copy of the headers with its own lengths, sequence number, flags and checksums.
+``packets`` makes ordinary Ethernet frames, for Weave Net peers and old kernels. ``Superframe.header`` also
+lets ``sending`` cut a superframe into smaller superframes.
 
 A frame of the TAP device has ``PREFIX`` bytes before its Ethernet header (``vnet_header``).
 """
@@ -34,15 +36,15 @@ class Superframe(msgspec.Struct, frozen=True):
     is_tcp: bool
     network: int  # the IP header
     transport: int  # the TCP or UDP header
-    payload: int
-    size: int
-    gso_size: int
+    payload: int  # the payload, and so the length of ``headers``
+    size: int  # the end of the frame
+    gso_size: int  # the bytes of payload in each segment
 
     @classmethod
     def read(cls, frame: memoryview | bytearray) -> Superframe | None:
-        """Parse a frame of the TAP device; None if it is no superframe that can be split.
+        """Parse a frame of the TAP device; None unless it is a superframe that can be split.
 
-        Containers may create such frames, and the kernel does not check more than this.
+        A container can forge the offload header, and the kernel checks no more than this method does.
         """
         size = len(frame)
         if size < PREFIX + ETHERNET:
@@ -65,7 +67,7 @@ class Superframe(msgspec.Struct, frozen=True):
         return cls(bytes(frame[:payload]), is_tcp, network, transport, payload, size, offload.gso_size)
 
     def header(self, start: int, end: int) -> bytearray:
-        """The headers of a segment with the payload from ``start`` to ``end``.
+        """The headers for the payload from offset ``start`` to ``end``: one segment, or several.
 
         The checksum stays partial: the sum of the pseudo header, with the new length.
         """
@@ -81,7 +83,8 @@ class Superframe(msgspec.Struct, frozen=True):
             self._set_tcp(headers, start, first=start == self.payload, last=end == self.size)
         else:
             _U16.pack_into(headers, self.transport + 4, length)
-        # The kernel's header length can include payload, and a TAP device refuses a frame that is shorter.
+        # Correct ``hdr_len`` in the offload header. The kernel's value can include payload, and a TAP device
+        # refuses a frame that is shorter than that value.
         headers[2:4] = min(self.payload - VNET.size, 0xFFFF).to_bytes(2, "little")
         if end - start <= self.gso_size:  # a single segment: clear ``gso_type`` and ``gso_size``
             headers[1] = 0
@@ -124,7 +127,7 @@ def network_header(frame: memoryview | bytearray) -> int | None:
 def packets(frame: memoryview | bytearray) -> Iterator[bytes]:
     """The Ethernet frames for a frame of the TAP device: split, with complete checksums.
 
-    A frame that cannot be split is returned whole; invalid data results in none.
+    A frame that cannot be split is returned whole. A frame without a complete Ethernet header yields nothing.
     """
     size = len(frame)
     if size < PREFIX + ETHERNET:

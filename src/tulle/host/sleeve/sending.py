@@ -1,11 +1,12 @@
 """The outbound direction of a sleeve path: from frames to datagrams.
 
-Small frames are coalesced into one datagram. Large frames are encrypted in one or more units, and split into
-datagrams that fit the path MTU. The datagram number is part of the nonce, so it only ever increases.
+A *unit* is what is encrypted as a whole (``datagram_format``). Small frames are coalesced into one unit of
+one datagram. A large frame becomes one or more units, each cut into *chunks* that fit into a datagram. The
+datagram number is part of the nonce, so it only ever increases.
 
-One lost datagram loses its whole unit. The *group* is the number of datagrams that a unit should have at
-most. A superframe that needs more is split into smaller superframes, one for each unit; with a group of 0 it
-is never split.
+Large units save CPU time, but one lost datagram loses its whole unit. So ``datapath.sleeve`` sets a *group*:
+the number of datagrams that a unit should have at most, or 0 for no limit. A superframe (a GSO packet) that
+needs more datagrams is split into smaller superframes, one for each unit.
 
 ``frame`` queues a small frame for ``flush``, and passes a large one to ``_send_whole`` (one unit) or to
 ``_send_split`` (several). ``alone`` is the quick path for a single small frame.
@@ -29,18 +30,20 @@ _FRAME = int(Kind.FRAME)
 _LENGTH = LENGTH.size
 
 _MAX_GROUP = 48
-"""Datagrams of a split unit. Each adds up to ``ALIGN`` bytes of padding, whose sum must fit into one byte."""
+"""Limit for the datagrams of a unit from ``_send_split``. Each adds up to ``ALIGN`` bytes of padding, and the
+header has only one byte for the total.
+"""
 
 _FAST_DATAGRAMS, _FAST_SECONDS = 700, 0.2
-"""A path is fast once it has sent so many datagrams in this time: about 40 Mbit/s."""
+"""A path is fast once it has sent this many datagrams within this many seconds: about 40 Mbit/s."""
 
 
 class PathSender:
     """The sending half of a path to a tulle peer.
 
-    ``may_be_slow``: use a group of 1 until the path has been fast. A whole group gets a single TCP
-    acknowledgement, so with larger groups, TCP's slow start has too few delay samples to stop in time. It
-    would fill a slow line's buffer before the sleeve's probes can reduce the group.
+    ``may_be_slow``: use a group of 1 until the path has proved to be fast. A container's TCP gets only one
+    acknowledgement for each unit. With larger groups, its slow start would have too few delay samples to stop
+    in time, and would fill a slow link's buffer before the sleeve's probes can reduce the group.
     """
 
     def __init__(
@@ -66,7 +69,7 @@ class PathSender:
         self._local = ""  # the source address; "" lets the kernel choose
         self._chunk_size = 0  # the bytes of a unit that fit into one datagram
         self._group = self._allowed_group = 0
-        """The group in use, and the group that the pure part has set. They differ while ``_may_be_slow``."""
+        """The group in use, and the group from ``set_target``. They differ while ``_may_be_slow``."""
         self._may_be_slow = may_be_slow
         self._sample_until, self._sample_first = clock(), 0
         """The end of the current measurement of speed, and ``sent`` at its start."""
@@ -93,10 +96,10 @@ class PathSender:
         self._keys = SendingKeys(secret, self._keys.seal, self._clock(), self.sent)
 
     def frame(self, frame: memoryview) -> None:
-        """Send a frame of the TAP device with its headers, and overwrite it. Small frames wait for ``flush``.
+        """Send a frame of the TAP device, with its headers. Small frames wait for ``flush``.
 
-        The buffer of a large frame must not change until the socket has sent it; see
-        ``sendmsg.Sending.post``.
+        This call may overwrite the buffer of a large frame. The caller must not change that buffer until the
+        socket has sent it; see ``sendmsg.Sending.post``.
         """
         size = len(frame) + _LENGTH
         if size + self._tag > self._chunk_size:
@@ -143,8 +146,9 @@ class PathSender:
             pack = LENGTH.pack
             together = b"".join([part for frame in waiting for part in (pack(len(frame)), frame)])
             self._send_one(Kind.FRAMES, together, self._endpoint, self._local)
-        # 1 if its size fits every path.
-        self.small += HEADER.size + self._chunk_size - self._room_left <= SAFE
+        size = HEADER.size + self._chunk_size - self._room_left
+        if size <= SAFE:
+            self.small += 1
         self._waiting = []
         self._room_left = 0
 
@@ -173,7 +177,11 @@ class PathSender:
         return header, aead, nonce(header)
 
     def _send_large(self, frame: memoryview) -> None:
-        """Send a frame that needs several datagrams, in as many units as the maximum group size requires."""
+        """Send a frame that needs several datagrams.
+
+        If it needs more than a group, it is split into several units. That is only possible for a superframe
+        whose single segments fit into ``_MAX_GROUP`` datagrams.
+        """
         if len(frame) + self._tag > self._group * self._chunk_size:
             found = Superframe.read(frame)
             max_unit = _MAX_GROUP * self._chunk_size
@@ -183,12 +191,14 @@ class PathSender:
         self._send_whole(frame)
 
     def _measure_speed(self) -> None:
+        """End ``_may_be_slow`` once enough datagrams were sent within one measurement."""
         if (now := self._clock()) >= self._sample_until:
             self._sample_until, self._sample_first = now + _FAST_SECONDS, self.sent
         elif self.sent - self._sample_first >= _FAST_DATAGRAMS:
             self._may_be_slow, self._group = False, self._allowed_group
 
     def _send_whole(self, frame: memoryview) -> None:
+        """Send a frame as one unit. Without encryption, it is sent directly from its own buffer."""
         buffers, chunk = self._buffers, self._chunk_size
         length = len(frame) + self._tag
         place = buffers.place() if self._tag else frame
@@ -201,9 +211,12 @@ class PathSender:
         self._socket.send_many(layout, count, chunk + HEADER.size, count, self._endpoint, self._local)
 
     def _send_split(self, superframe: Superframe, frame: memoryview) -> None:
-        """Split a superframe into units with datagrams of one size, which the kernel can send in one call.
+        """Split a superframe into smaller superframes, and send each as one unit. The units are padded so
+        that all datagrams have one size, because the kernel can then send them in one call.
 
-        The headers of each unit overwrite the end of the one before it, which is already encrypted.
+        The payload is not copied for the split. Each part's headers are written into ``frame`` directly
+        before its payload. They overwrite the end of the previous part, which is already in the output
+        buffer.
         """
         # ``head``: the bytes of the headers, which end where the payload begins.
         buffers, head, tag, size = self._buffers, superframe.payload, self._tag, len(frame)
@@ -211,8 +224,8 @@ class PathSender:
         # A unit has the headers, ``step`` bytes of whole segments, and the tag, in ``per_unit`` datagrams.
         step = max(1, (group * self._chunk_size - tag - head) // superframe.gso_size) * superframe.gso_size
         chunk = _even_chunk_size(head + step + tag, self._chunk_size)
-        per_unit = -(-(head + step + tag) // chunk)
-        place, filled, datagrams = buffers.place(), 0, 0  # an output buffer, and what it holds so far
+        per_unit = -(-(head + step + tag) // chunk)  # rounded up
+        place, filled, datagrams = buffers.place(), 0, 0  # an output buffer, with its bytes and datagrams
         for start in range(head, size, step):
             end = min(start + step, size)
             length = end - start + head + tag

@@ -1,14 +1,17 @@
 """The packet loop of the sleeve: one UDP socket and one TAP device for all neighbours.
 
-It executes the commands of the pure part, and runs in the event loop in which it is started.
+The *pure part* (``datapath.sleeve``) decides which paths exist. This module executes its commands, and moves
+the frames. It runs in the event loop in which it is started.
 
-Outbound, ``_send_frames`` gives each frame from the TAP device to the path of the next hop (``via``) in its
-TAP header. If that hop is only a relay to ``dst``, the frame is first encrypted end to end, and comes back
-through ``forward``. Paths collect small frames until ``_flush``.
+Outbound, each frame from the TAP device has a header with the short ids of its destination (``dst``) and of
+the next hop (``via``). ``_send_frames`` gives the frame to that hop's path. If the hop is only a relay, the
+frame is first encrypted end to end, and the result comes back through ``forward``. Paths collect small frames
+until ``_flush``.
 
-Inbound, ``receive`` reads the socket, which calls ``take`` or ``take_one``. A datagram belongs to the path
-that its first bytes identify, not its source address; datagrams of unknown paths are dropped and counted. The
-path decrypts it and calls ``deliver``, and ``release_buffers`` writes the frames to the TAP device.
+Inbound, ``receive`` reads the socket through ``ReceiveLoop``, which calls ``take`` or ``take_one``. A
+datagram's first bytes identify its path, whatever its source address is. Datagrams of unknown paths are
+dropped and counted. The path decrypts the datagram and calls ``deliver``, and ``release_buffers`` writes the
+frames to the TAP device.
 
 A ``Batch`` has the datagrams of one read. A ``Unit`` is encrypted as a whole and may span several datagrams,
 and a ``Run`` is consecutive datagrams of one unit.
@@ -53,7 +56,7 @@ from tulle.mesh.peername import PeerName
 _MAC = slice(vnet_header.PREFIX, vnet_header.PREFIX + 6)  # a frame's destination MAC address
 _FRAME = int(Kind.FRAME)
 _MAX_RELAYED = 4096
-"""Limit for stored pairs of hosts that communicate over a relay."""
+"""Limit for the pairs of hosts that ``relayed`` reports."""
 _NO_COUNT = PathCounters(0, 0, 0, 0)
 
 
@@ -67,16 +70,19 @@ class Sleeve:
         clock: Callable[[], float] = time.monotonic,
         pm_qos: PmQos | None = None,
     ) -> None:
-        """Open the socket. Raises UserError if the port is in use. ``pm_qos`` None: CPUs may sleep."""
+        """Open the socket. Raises UserError if the port is in use.
+
+        ``pm_qos`` keeps the CPUs awake for lower latency; with None, they may sleep.
+        """
         self.socket = UdpSocket(port, address)
         self.unknown_datagrams = 0
         """Datagrams that belong to no path."""
         self.undelivered = 0
-        """Frames that no path or the kernel accepted."""
+        """Frames that were dropped because they were invalid, had no path, or were refused by the kernel."""
         self._dropped_by_closed_paths = 0
         self._clock = clock
         self._pm_qos = pm_qos
-        self._was_frame = False  # ``receive`` has read a frame; messages of daemons do not keep CPUs awake
+        self._was_frame = False  # the current ``receive`` has read a frame, not only a daemon's message
         self._daemon_has_work = False  # what ``receive`` will return
         self._buffers = SealBuffers()
         self._receive_loop = ReceiveLoop(self.socket, self)
@@ -145,8 +151,12 @@ class Sleeve:
         return {(ShortId(src), ShortId(dst)) for src, dst in relayed}
 
     def counters(self) -> dict[str, int]:
-        """Datagrams and frames that were not transported: from unknown senders or dropped by the kernel;
-        forged, repeated, damaged or late; and frames that were not accepted."""
+        """The counters of dropped traffic.
+
+        - ``sleeve_strangers``: datagrams from unknown senders, and datagrams that the kernel has dropped.
+        - ``sleeve_dropped``: datagrams that were forged, repeated, damaged or late.
+        - ``sleeve_undelivered``: frames that could not be sent or delivered.
+        """
         dropped = self._dropped_by_closed_paths + sum(path.count().dropped for path in self._paths.values())
         unknown = self.unknown_datagrams + self.end_to_end.unknown_datagrams
         return {
@@ -181,14 +191,17 @@ class Sleeve:
                 self.deliver_here((frame,), peer)
 
     def deliver_here(self, frames: Sequence[memoryview], peer: PeerName) -> None:
-        """Queue frames for the TAP device; ``release_buffers`` writes them."""
+        """Queue frames from the neighbour ``peer`` for the TAP device; ``release_buffers`` writes them."""
         via = self._short_ids.get(peer)
         valid = [] if via is None else vnet_header.set_last_hop(frames, via)
         self.undelivered += len(frames) - len(valid)
         self._deliverable += valid
 
     def deliver_plain(self, frame: bytes, dst: PeerName, src: PeerName, peer: PeerName) -> bool:
-        """Like ``deliver``, for a frame without a TAP header. False if a peer has no short id."""
+        """Like ``deliver``, for a frame without a TAP header, as Weave Net peers send it.
+
+        Returns False, and drops the frame, if one of the three peers has no short id.
+        """
         ids = self._short_ids
         to, origin, via = ids.get(dst), ids.get(src), ids.get(peer)
         if to is None or origin is None or via is None:
@@ -221,13 +234,13 @@ class Sleeve:
                 self._unflushed.add(path)
                 path.frame(frame)
             elif frame[_MAC] == relayed_datagrams.MAC and end_to_end.is_ours(frame):
-                end_to_end.take(frame)  # encrypted end to end for us, and passed up by the kernel
+                end_to_end.take(frame)  # the kernel has received it, but only the daemon can decrypt it
             else:
                 self.undelivered += 1
         self._flush()
 
     def _send_single(self, frame: memoryview) -> bool:
-        """Send a single small frame immediately. Returns False if its next hop is not a neighbour."""
+        """Send a single small frame immediately. Returns False if there is no path to its next hop."""
         _, dst, src, via = ROUTE.unpack_from(frame)
         path = self._by_neighbour.get(via)
         if path is None:
@@ -239,12 +252,16 @@ class Sleeve:
         return True
 
     def _send_relayed(self, frame: memoryview, src: int, dst: int, alone: bool = False) -> bool:
-        """Handle a frame whose next hop is a relay. False: the caller forwards it as it is."""
+        """Record a frame whose next hop is a relay, and encrypt it end to end if necessary.
+
+        Returns False if the caller must still send the frame as it is.
+        """
         if len(self._relayed) < _MAX_RELAYED:
             self._relayed.add((src, dst))
         return self.end_to_end.active and self.end_to_end.send(frame, alone)
 
     def forward(self, frame: memoryview, neighbour: int) -> None:
+        """Send a frame that ``end_to_end`` has made to its first relay, the neighbour with this short id."""
         path = self._by_neighbour.get(neighbour)
         if path is None:
             self.undelivered += 1
@@ -271,7 +288,8 @@ class Sleeve:
         """Read the socket, up to a limit. Returns True if the rest of the daemon may have work now, for
         example after a message or a control frame.
 
-        For latency, reading stops at a *lone* datagram, a tiny one after a pause, unless ``drain`` is set.
+        A tiny datagram after a pause is *lone*, and probably a request. For latency, reading stops there, and
+        the container's reply is looked for first. With ``drain``, reading continues afterwards.
         """
         self._daemon_has_work = self._was_frame = False
         is_lone, tap = self._receive_loop.receive(), self._tap
@@ -280,11 +298,12 @@ class Sleeve:
                 tap.mark_busy()
             elif tap.read_one():  # a reply may be there already
                 self._daemon_has_work = True
-        # Sparse frames keep the CPUs awake, for latency.
+        # Frequent lone frames keep the CPUs awake, for latency. That may start a timer in the event loop.
         if is_lone and self._was_frame and self._pm_qos is not None and self._pm_qos.frame_received():
             self._daemon_has_work = True
         if is_lone and (drain or self._daemon_has_work):
-            # Each turn of a busy event loop looks like a pause, so probes would queue up until they time out.
+            # In a busy event loop, the time between two calls always looks like a pause. Reading only one
+            # datagram in each call would let probes queue up until they time out.
             self._receive_loop.drain()
         if self._deliverable:
             self.release_buffers()
@@ -345,8 +364,10 @@ class Sleeve:
             self.end_to_end.release_buffers()
 
     def _write_segmented(self, tap: Tap, frame: bytearray) -> bool:
-        """Split a large UDP frame for kernels before 6.2, which do not accept it (their drivers/net/tun.c
-        lacks ``TUN_F_USO4``)."""
+        """Write a UDP superframe that the kernel has refused as single packets. Returns whether that worked.
+
+        Kernels before 6.2 do not accept UDP superframes (their drivers/net/tun.c lacks ``TUN_F_USO4``).
+        """
         if vnet_header.read_vnet(frame).gso != vnet_header.UDP:
             return False
         prefix = vnet_header.without_offload(frame)

@@ -1,12 +1,16 @@
 """The TAP device through which the daemon exchanges frames with the eBPF programs.
 
-It is not a port of the bridge. The eBPF programs send what the daemon writes there to a peer. The daemon
-reads two kinds of frames from the device. Control frames, such as replies to probes, are for the daemon
-itself. Data frames are container traffic for hosts that are reached by the sleeve. The device is removed when
-the daemon stops.
+It is not a port of the bridge, and it is removed when the daemon stops. It carries two kinds of frames, in
+both directions:
 
-Every frame has a header of ten bytes (``virtio_net_hdr``) for checksum offload and GSO. It is empty for
-control frames.
+- *Control frames* are the daemon's probes of the kernel's tunnels, and the replies.
+- *Data frames* are the containers' traffic to and from hosts that are reached by the sleeve.
+
+Every frame has a header of ten bytes (``virtio_net_hdr``) for checksum offload and GSO, which is all zeros
+for control frames. In a data frame, the next byte is ``DATA``.
+
+Large or frequent frames are read in batches, for throughput. A frame after a pause is read alone, for
+latency.
 """
 
 import contextlib
@@ -37,20 +41,25 @@ _SHORTAGES = (errno.ENOMEM, errno.ENOBUFS, errno.EINTR)
 MAX_FRAME_SIZE = 70_000
 """Maximum size of a frame: a packet of 64 KB with headers."""
 _SMALL = 256
-"""Bytes; frames of a bulk transfer are larger, except acknowledgements."""
+"""Bytes. Larger frames indicate a bulk transfer, and are read in batches."""
 BATCH_SIZE = 16
 """Frames per read."""
 _READS_PER_TURN = 64
 _OCTETS_PER_TURN = 1 << 20
-"""Limit for one turn of about one or two milliseconds; then the daemon continues with other work."""
+"""Limits for one ``drain``, in frames and bytes. They take one or two milliseconds; then the daemon continues
+with other work.
+"""
 
 PAUSE = 0.0001
-"""Seconds. A frame that arrives after such a pause is transported before the device is read again: low
-latency matters for it, and there is rarely another one."""
+"""Seconds without traffic after which a frame is forwarded before the device is read again. Such a frame is
+probably a request or reply for which latency matters, and there is rarely a second frame behind it.
+"""
 
 TakeData = Callable[[list[memoryview]], None]
-"""Handles data frames that were read together: offload header, TAP header, Ethernet frame, at the beginning
-of a buffer. The buffers are valid during the call, and may be overwritten."""
+"""Handles data frames that were read together. Each has the offload header, the TAP header and the Ethernet
+frame, and starts at the beginning of its buffer. The buffers are valid only during the call, and the handler
+may overwrite them.
+"""
 
 
 class Tap:
@@ -125,7 +134,7 @@ class Tap:
         self._remove_reader = add_reader(self._fd, self._serve)
 
     def read_one(self) -> bool:
-        """Read and dispatch one frame, unless large ones arrive. Returns True for a control frame.
+        """Read and dispatch one frame, except during a bulk transfer. Returns True for a control frame.
 
         The sleeve calls this after it has delivered a single frame, whose reply may be waiting already.
         """
@@ -136,6 +145,7 @@ class Tap:
         self._last_read = time.monotonic()
 
     def _read_single(self) -> bool:
+        """Read and dispatch one frame. Returns True if it was a control frame."""
         frames = self._read_frames(1)
         if not frames:
             return False
@@ -208,7 +218,8 @@ class Tap:
             return self.drain(self._take_control)
         self._last_read = now
         is_control = self._read_single()
-        if is_control:  # replies to probes arrive together, and a busy loop would read one per turn
+        # Replies to probes arrive together. Without draining, a busy event loop would read only one per turn.
+        if is_control:
             self.drain(self._take_control)
         return is_control
 

@@ -1,8 +1,8 @@
 """The sleeve's socket: sends and receives batches on the mesh's UDP port, over IPv4 and IPv6.
 
 The kernel splits a buffer into datagrams of a given size (UDP_SEGMENT), and returns datagrams of one size and
-source as one buffer (UDP_GRO). Every datagram is sent with DF, and the kernel's path MTU is ignored, because
-``datapath.sleeve`` measures it.
+source as one buffer (UDP_GRO). Datagrams are sent with the IP flag DF (don't fragment), except some to Weave
+Net peers. The kernel's path MTU is ignored, because ``datapath.sleeve`` measures the MTU itself.
 """
 
 import contextlib
@@ -34,11 +34,13 @@ SEND_BUFFER = 1 << 17
 doubles the value for its own overhead."""
 
 SEND_RESERVE = 1 << 18
-"""Further bytes for the daemon's own messages. Frames can exceed ``SEND_BUFFER`` by a GSO packet of 64 KB."""
+"""Further bytes for the daemon's own messages (``using_reserve``). It must be well above 64 KB, because
+frames can already exceed ``SEND_BUFFER`` by one GSO packet.
+"""
 
 MAX_SEGMENTS = 64
 MAX_BYTES = 65507
-"""The kernel's limits for one call."""
+"""The kernel's limits for the datagrams and bytes of one GSO buffer."""
 
 Buffer = bytes | bytearray | memoryview
 
@@ -63,7 +65,7 @@ class UdpSocket:
     def __init__(self, port: int, address: str = "") -> None:
         """Raises UserError if the port is taken."""
         self.unsent = 0
-        self._last_name: object = None  # with ``_source``: the last sender, to save its conversion
+        self._last_name: object = None  # the last sender's socket address; ``_source`` caches its conversion
         self._source = Source("0.0.0.0", 0)
         try:
             self._socket = bound_socket(socket.SOCK_DGRAM, address, port)
@@ -113,8 +115,8 @@ class UdpSocket:
         return size, stride or size, self._source
 
     def receive(self, rooms: Sequence[Vectors]) -> list[Received]:
-        """Receive waiting datagrams, each buffer with datagrams from one source that the kernel has
-        combined.
+        """Like ``receive_one``, for several buffers in one system call. Returns one result for each filled
+        buffer.
         """
         try:
             return self._receiving.receive(rooms)
@@ -158,8 +160,8 @@ class UdpSocket:
         """Send ``count`` datagrams of ``length`` bytes (the last may be shorter). Each has two ``pieces``, a
         header and a body. They are queued until ``flush``, or until ``sendmsg.MAX_MESSAGES`` others wait.
 
-        ``together`` of them were encrypted as one unit, and are sent in one call if possible, so that they
-        are also received in one. Datagrams that the kernel refuses are lost.
+        Every ``together`` datagrams were encrypted as one unit. A unit is sent in one GSO buffer if possible,
+        so that the receiver also gets it in one read. Datagrams that the kernel refuses are lost.
         """
         if count <= MAX_SEGMENTS and count * length <= MAX_BYTES:
             self._sending.post(QueuedData(endpoint, pieces, 0, 2 * count, length if count > 1 else 0, local))
@@ -191,7 +193,11 @@ class UdpSocket:
 
     @contextlib.contextmanager
     def using_reserve(self) -> Iterator[None]:
-        """Send even if frames for a slow uplink fill the buffer. Without probes, all paths fail."""
+        """Enlarge the send buffer temporarily, for the daemon's own messages.
+
+        Frames for one slow uplink can fill the regular buffer. If probes could not be sent then, all paths
+        would fail.
+        """
         set_buffer_size(self._socket, socket.SO_SNDBUF, SEND_BUFFER + SEND_RESERVE)
         try:
             yield
@@ -200,7 +206,7 @@ class UdpSocket:
 
     @contextlib.contextmanager
     def _without_df(self) -> Iterator[None]:
-        """For Weave Net's hosts, which speak IPv4."""
+        """Let datagrams be fragmented. Only Weave Net peers need this, so it covers only IPv4."""
         self._socket.setsockopt(socket.IPPROTO_IP, _IP_MTU_DISCOVER, _PMTUDISC_DONT)
         try:
             yield
@@ -208,7 +214,11 @@ class UdpSocket:
             self._socket.setsockopt(socket.IPPROTO_IP, _IP_MTU_DISCOVER, _PMTUDISC_PROBE)
 
     def _send_failed(self, problem: int, post: QueuedData) -> None:
-        """Send the datagrams one by one if the interface cannot split them, or the source address is gone."""
+        """Handle a queued GSO buffer that the kernel has refused with the errno ``problem``.
+
+        If the interface cannot split it (EIO), or its source address is gone, its datagrams are sent one by
+        one. Otherwise they are lost.
+        """
         size = sum(map(len, post.pieces.pieces[post.first : post.first + post.buffer_count]))
         datagrams = -(-size // post.segment_size) if post.segment_size else 1
         lost_source = post.local and problem in _SOURCE_ERRORS

@@ -1,9 +1,9 @@
 """Reads and writes the two headers before each frame on the sleeve's TAP device.
 
-The offload header (``struct virtio_net_hdr``, 10 bytes) says whether a frame is a superframe, which must be
-split into packets of ``gso_size`` bytes of payload, and which checksum is incomplete. The TAP header (14
-bytes, see ``datapath.tap_frame``) has the destination and source host of a data frame, as short ids. The
-Ethernet frame follows.
+The offload header (``struct virtio_net_hdr``, 10 bytes) says whether a frame is a *superframe*: a GSO packet,
+which must be split into packets with ``gso_size`` bytes of payload. It also says which checksum is
+incomplete. The TAP header (14 bytes, see ``datapath.tap_frame``) has the destination and source host of a
+data frame, as short ids. The Ethernet frame follows.
 """
 
 import struct
@@ -38,10 +38,14 @@ TCP4, TCP6, UDP = 1, 4, 5
 _ECN = 0x80  # a flag in ``gso_type``
 _TAP_ETHERTYPE = 0x0800
 HOPS = 64
-"""The hop limit with which a frame leaves its host. Frames from Weave Net peers, which have none, get it."""
+"""The hop limit with which a frame leaves its host. Weave Net's frames have none, and get this value on
+arrival.
+"""
 
 _MIN_SEGMENT = 48
-"""Minimum payload of segments, below any TCP segment size; smaller values would only waste CPU time."""
+"""Smallest ``gso_size`` that is accepted. Real TCP segments are larger, and a superframe with tiny segments
+would only waste CPU time.
+"""
 
 
 class Vnet(NamedTuple):
@@ -86,7 +90,7 @@ def read_tap_header(frame: memoryview | bytearray | bytes) -> TapHeader:
 def set_last_hop(frames: Iterable[memoryview], via: int) -> list[memoryview]:
     """Rewrite the TAP headers for the kernel: the frames came from the neighbour ``via``.
 
-    Returns those that are valid for the kernel, which checks further.
+    Returns the frames that have a valid length and offload header. The kernel checks the rest.
     """
     accepted, last_hop = [], _LAST_HOP.pack(via, _TAP_ETHERTYPE)
     for frame in frames:

@@ -1,7 +1,8 @@
 """Carries frames between this host and a Weave Net peer, in the packet format of Weave Net's sleeve.
 
-Its datagrams contain ordinary Ethernet frames, so superframes are split and checksums completed here.
-``datapath.sleeve.weave_fit`` fits frames to the MTU, and ``datapath.sleeve.weave_packet`` has the format.
+Its datagrams contain ordinary Ethernet frames, so superframes (GSO packets) are split and checksums completed
+here. ``datapath.sleeve.weave_fit`` fits frames to the MTU, and ``datapath.sleeve.weave_packet`` has the
+format.
 """
 
 import errno
@@ -51,7 +52,7 @@ _MAX_WAITING = 64
 
 
 class WeaveFormat:
-    """All paths of this format. Each datagram has the name of its sender."""
+    """Passes each datagram in Weave Net's format to the path of its sender, whose peer ID begins it."""
 
     def __init__(self) -> None:
         self._paths: dict[PeerName, WeaveTraffic] = {}
@@ -80,7 +81,7 @@ class WeaveFormat:
 
 
 class WeaveTraffic:
-    """Implements ``paths.Path``."""
+    """The path to one Weave Net peer. It implements ``paths.Path``."""
 
     def __init__(
         self,
@@ -102,7 +103,7 @@ class WeaveTraffic:
         self._fragments = False  # larger datagrams pass in IP fragments
         self._tentative = False  # larger datagrams may also pass whole, which is being tested
         self._waiting: tuple[list[bytes], list[bytes]] = ([], [])
-        """The frames to send without DF, and with DF: the index is that flag."""
+        """The frames to send without the IP flag DF (don't fragment), and with it. The index is that flag."""
         self._sent = self._received = self._dropped = 0
 
     def set_target(self, order: UsePath) -> None:
@@ -157,7 +158,7 @@ class WeaveTraffic:
         self._on_close(self._peer, self)
 
     def take(self, datagram: bytes, source: UdpAddress) -> None:
-        """Handle a datagram with the name of this path's peer."""
+        """Handle a datagram that begins with the ID of this path's peer."""
         try:
             contents = self._reader.read(datagram)
         except BadMessage:
@@ -165,7 +166,8 @@ class WeaveTraffic:
             return
         self._received += 1
         frames, rest = decode_frames(contents)
-        self._dropped += rest > 0  # the bytes at the end are no whole frame
+        self._dropped += rest > 0  # the bytes at the end are not a whole frame
+        # Without encryption, anybody can use the peer's ID, so frames must come from the peer's address.
         trusted = self._is_encrypted or source == self._endpoint
         messages = 0
         for frame in frames:
@@ -193,7 +195,7 @@ class WeaveTraffic:
         return True
 
     def _send(self, datagrams: list[tuple[bytes, bytes]], df: bool) -> None:
-        """Send datagrams of one length together; the kernel splits them."""
+        """Send datagrams, each in two pieces. With DF, those of equal length go in one call (GSO)."""
         if not df:
             for datagram in datagrams:
                 self._outputs.socket.send(datagram, self._endpoint, df)
