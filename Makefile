@@ -7,8 +7,7 @@ TESTS ?= tests
 INSTALL ?= tests/systems/install
 KERNELS ?=
 # ENGINE is a Debian release, or a directory with the executables of a Docker Engine.
-NEW_ENGINE := $(or $(ENGINE),sid)
-WITH_NEW_ENGINE := engine=$$(scripts/docker-engine $(NEW_ENGINE)); PATH="$$engine:$$PATH"
+WITH_NEW_ENGINE := engine=$$(scripts/docker-engine); PATH="$$engine:$$PATH"
 # Container images often set it. Each process of pytest would then compile all tests again.
 unexport PYTHONDONTWRITEBYTECODE
 
@@ -98,7 +97,7 @@ choose-gate: ## measure each test's coverage and time, and choose the slow tests
 test-long: ## the end-to-end cases that take long or need large downloads (as root)
 	@scripts/setup systems
 	@$(VENV_PYTHON) -m pytest -q -n 2 -m long tests
-	@PYTEST_ADDOPTS="-m long" TESTS=tests/systems/compose scripts/test-docker $(NEW_ENGINE)
+	@PYTEST_ADDOPTS="-m long" TESTS=tests/systems/compose scripts/test-docker $(or $(ENGINE),sid)
 
 test-fresh: ## the README's commands in a clone of the last commit, on bare Debian systems; MARKS=gate COMMIT= (as root)
 	@scripts/setup systems
