@@ -5,8 +5,8 @@ from collections.abc import Mapping
 WEAVE_DOMAIN = "weave.local"
 WEAVE_NAMES = {"bridge": "weave", "interface": "ethwe", "plugin_name": "weave"}
 """The options for the bridge, the containers' interface and the shared network, by field."""
-WEAVE_FLAGS = f"--bridge weave --interface ethwe --plugin-name weave --dns-domain {WEAVE_DOMAIN}"
-"""The same with the domain, for a daemon that is started by hand."""
+WEAVE_FLAGS = "--bridge weave --interface ethwe --plugin-name weave"
+"""The same options as flags, for a daemon that is started by hand."""
 
 
 def names_for_domain(domain: object) -> Mapping[str, str]:

@@ -20,7 +20,7 @@ from tulle.daemon.state.identity import (
     this_machine,
 )
 from tulle.daemon.state.password_mark import new_salt, password_mark, salt_record, saved_salt
-from tulle.daemon.state.saved_state import saved_password_mark
+from tulle.daemon.state.saved_state import flags_for_bridge, saved_password_mark
 from tulle.daemon.state.saved_targets import (
     launch_peers_record,
     restored_seeds,
@@ -64,6 +64,13 @@ def test_the_peer_id_is_recovered_from_the_bridge_address() -> None:
         assert name_of_bridge(bridge_mac(PeerName(number))) == number
     assert name_of_bridge("00:00:00:00:00:00") is None
     assert name_of_bridge("") is None
+
+
+def test_the_flags_for_weave_nets_bridge_keep_a_custom_domain() -> None:
+    assert "--dns-domain" not in flags_for_bridge("weave", LaunchOptions(dns_domain="corp.example."))
+    assert "--dns-domain weave.local. If the cluster has a custom" in flags_for_bridge(
+        "weave", LaunchOptions()
+    )
 
 
 def test_a_copy_of_a_machine_is_another_machine(tmp_path: Path) -> None:
