@@ -226,6 +226,8 @@ def _milliseconds(seconds: Spread) -> str:
 def docker_run(figures: Figures) -> Iterator[Row]:
     if start := figures.get("docker_run"):
         yield Row("Against Docker's bridge", {"Duration": _duration(start, 1000, " ms")})
+        if previous := start.get("against_previous"):
+            yield Row("Against the previous release", {"Duration": _duration(previous, 1000, " ms")})
 
 
 def partitions(figures: Figures) -> Iterator[Row]:
