@@ -1,7 +1,8 @@
-"""The grammar of systemd's ``EnvironmentFile=``, in which /etc/default/tulle is written.
+"""Parses and edits files in the format of systemd's ``EnvironmentFile=``, such as /etc/default/tulle.
 
-It follows ``parse_env_file_internal`` in systemd's src/basic/env-file.c, which ignores what it does not
-understand, and reads some things differently from a shell. All code that reads or changes the file uses it.
+The parser follows ``parse_env_file_internal`` in systemd's src/basic/env-file.c, so that tulle sees the same
+values as systemd. systemd ignores lines that it does not understand, and reads some values differently from a
+shell. The parser reports both cases. All code that reads or changes /etc/default/tulle uses this module.
 """
 
 import re
@@ -14,7 +15,7 @@ _QUOTED = re.compile(rb"""[ \t]*(?:'([^']*)('?)|"((?:\\.|[^"\\])*)("?))""", re.D
 _UNQUOTED = re.compile(rb"(?:\\.|[^\r\n])*", re.DOTALL)
 _CHARACTER = re.compile(rb"\\(.|\Z)|(.)", re.DOTALL)  # an escaped or a plain character
 _COMMENT = re.compile(rb"(?:\xef\xbb\xbf)?[#;](?:\\.|[^\r\n])*", re.DOTALL)
-"""Before version 254 of systemd, a backslash at its end continues it in the next line."""
+"""Before systemd 254, a backslash at the end of a comment continues the comment on the next line."""
 _REST_OF_LINE = re.compile(rb"[^\r\n]*")
 _SPACE, _LINE_ENDS = b" \t\r\n", b"\r\n"
 _ESCAPED_IN_QUOTES = re.compile(rb'\\(["\\`$]|(\n))')
@@ -25,12 +26,12 @@ class Assignment(NamedTuple):
     """``NAME=VALUE``. The name is all text before the ``=``, even if systemd rejects it."""
 
     line: int
-    start: int  # offsets in the file
+    start: int  # ``start`` and ``end`` are byte offsets in the file
     end: int
     name: bytes
     value: bytes
-    problem: str  # how the value differs from what its author probably meant
-    is_unclosed: bool = False
+    problem: str  # how the value differs from what its author probably meant; "" if it does not
+    is_unclosed: bool = False  # a closing quotation mark is missing, so the value takes the rest of the file
 
     @property
     def swallows_next(self) -> bool:
@@ -39,7 +40,7 @@ class Assignment(NamedTuple):
 
 
 class IgnoredLine(NamedTuple):
-    """A line without ``=``, or a comment together with the line that it hides."""
+    """Text that systemd ignores: a line without ``=``, or a comment that a backslash continues."""
 
     line: int
     text: bytes
@@ -71,12 +72,15 @@ def assignments(data: bytes) -> Iterator[Assignment]:
 
 
 def with_variable(data: bytes, name: str, value: str | None) -> bytes:
-    """The file with this value of a variable; None removes it. All other text stays."""
+    """Return the file's content with this variable set, or removed if ``value`` is None.
+
+    Existing assignments are replaced in place. Without any, a line is appended. All other text is kept.
+    """
     escaped = re.sub(r'(["\\])', r"\\\1", value or "")
     line = f'{name}="{escaped}"'.encode(errors="surrogateescape")
-    done, rest = b"", data
+    done, rest = b"", data  # the edited part of the file, and the part that is still to be searched
     while old := next((found for found in assignments(rest) if found.name == name.encode()), None):
-        # After a missing quotation mark, the following lines were not meant as part of the value.
+        # If a quotation mark is missing, replace only the first line: the next lines are other settings.
         end = _end_of_line(rest, old.start) if old.is_unclosed or old.swallows_next else old.end
         done, rest = done + rest[: old.start].rstrip(b" \t"), rest[end:]
         if value is None:
@@ -95,7 +99,10 @@ def _end_of_line(data: bytes, at: int) -> int:
 
 
 def _assignment(data: bytes, line: int, name: re.Match[bytes]) -> Assignment:
-    """Parse the value after ``NAME=``. Quotation marks only apply at its start, or after a quoted part."""
+    """Parse the value after ``NAME=``: any number of quoted parts, and then an unquoted part.
+
+    Inside the unquoted part, quotation marks are ordinary characters.
+    """
     key, at = name[0][:-1].strip(_SPACE), name.end()
     value, problem = b"", ""
     while (quoted := _QUOTED.match(data, at)) is not None:
@@ -111,7 +118,7 @@ def _assignment(data: bytes, line: int, name: re.Match[bytes]) -> Assignment:
     assert plain is not None
     if re.search(rb"(\A|[ \t])#", plain[0]):
         problem = "a comment needs a line of its own; for a value with #, use quotation marks"
-    kept = len(value)  # the length without trailing spaces, unless these are quoted or escaped
+    kept = len(value)  # the final length of the value: trailing spaces are dropped, unless quoted or escaped
     for match in _CHARACTER.finditer(plain[0]):
         escaped, char = match.groups()
         if escaped is not None and escaped in _LINE_ENDS:  # a continued line, or b"" at the end of the file
@@ -126,4 +133,5 @@ def _assignment(data: bytes, line: int, name: re.Match[bytes]) -> Assignment:
 
 
 def _unescaped(found: re.Match[bytes]) -> bytes:
+    """Replace a match of ``_ESCAPED_IN_QUOTES``. An escaped line feed only continues the line."""
     return b"" if found[2] else found[1]

@@ -4,8 +4,10 @@ import msgspec
 
 
 class Save(msgspec.Struct, frozen=True):
-    """Write this record to disk, or delete it if the value is None. All saves of a batch are one
-    transaction."""
+    """Write this record to disk, or delete it if the value is None.
+
+    All ``Save`` events in one batch of a node's events are committed in one transaction.
+    """
 
     kind: str
     key: str

@@ -16,9 +16,13 @@ def extract(salt: bytes, secret: bytes) -> bytes:
 
 
 def expand(key: bytes, purpose: bytes, size: int = _BLOCK) -> bytes:
-    """Derive up to 255 * 32 bytes for one purpose from a key of ``extract``."""
-    made, block = b"", b""
-    for number in range(1, -(-size // _BLOCK) + 1):
+    """Derive ``size`` bytes (at most 255 * 32) from a key that ``extract`` returned.
+
+    ``purpose`` is the RFC's ``info``: different purposes give independent results.
+    """
+    output, block = b"", b""
+    block_count = (size + _BLOCK - 1) // _BLOCK
+    for number in range(1, block_count + 1):
         block = hmac.digest(key, block + purpose + bytes([number]), _HASH)
-        made += block
-    return made[:size]
+        output += block
+    return output[:size]

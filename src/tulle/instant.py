@@ -1,4 +1,4 @@
-"""The time as an argument, because pure code reads no clock."""
+"""The current time as a value. Pure code reads no clock, so its callers pass it an ``Instant``."""
 
 from typing import NamedTuple
 

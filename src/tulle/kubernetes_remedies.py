@@ -1,5 +1,7 @@
-"""The advice in error and status messages on a Kubernetes node. It differs from the usual advice, because a
-node has no systemd service, and refuses `join` and `cluster leave`.
+"""Advice that error and status messages give on a Kubernetes node, instead of the advice in ``remedies``.
+
+The usual advice does not work there: a node has no systemd service for tulle, and it refuses the commands
+`tulle join` and `tulle cluster leave`.
 """
 
 DAEMON_PODS = "`kubectl -n kube-system get pods -l name=tulle -o wide`"

@@ -1,6 +1,4 @@
-"""Helpers for text: decodes files as editors and shells save them, recognizes what users put into a value by
-mistake, and shortens lists for messages.
-"""
+"""Text helpers: decode users' files, detect typical mistakes in values, and shorten lists for messages."""
 
 import json
 import re
@@ -14,13 +12,14 @@ _REFERENCE = re.compile(
     re.VERBOSE,
 )
 INVISIBLE = re.compile("[\u00a0\u00ad\u200b\u2028\u2060\ufeff]")
+"""Characters that users paste by accident and cannot see, such as a non-breaking or zero-width space."""
 
 
 def decode(data: bytes) -> str:
-    """The text of a file in UTF-8, UTF-16 or UTF-32, without a byte-order mark, with lines that end in
-    ``\\n``. PowerShell's ``>``, for example, writes UTF-16.
+    """Decode a file in UTF-8, UTF-16 or UTF-32. PowerShell's ``>``, for example, writes UTF-16.
 
-    Raises ValueError with the reason if it is not text.
+    The result has no byte-order mark, and its lines end in ``\\n``. Raises ValueError with the reason if the
+    file is not text.
     """
     try:
         text = data.decode(json.detect_encoding(data))
@@ -33,15 +32,16 @@ def decode(data: bytes) -> str:
 
 
 def is_unexpanded(value: str) -> bool:
-    """Whether a value has a shell's reference to a variable or a command, such as ``${NAME}``.
+    """Whether a value contains shell syntax that was meant to be expanded, such as ``${NAME}`` or ``$(cmd)``.
 
-    ``$NAME`` must be the whole value, and in capitals, because passwords often contain a dollar sign.
+    Passwords often contain a dollar sign, so a bare ``$NAME`` is recognized only if it is the whole value and
+    in capitals.
     """
     return _REFERENCE.search(value) is not None
 
 
 def some_of(names: Iterable[str]) -> str:
-    """For messages: the first of these names, and how many more there are."""
+    """List the first few names for a message, such as "a, b, c, d, e and 2 more"."""
     all_names = list(names)
     more = f" and {len(all_names) - _MAX_LISTED} more" if len(all_names) > _MAX_LISTED else ""
     return ", ".join(all_names[:_MAX_LISTED]) + more
