@@ -1,15 +1,19 @@
-"""Rejects API requests that come from web pages (cross-site request forgery and DNS rebinding).
+"""Rejects API requests that come from web pages.
 
-Any page in a browser on this machine can send requests to the API: with a form, or through a DNS name that
-resolves to the API's address. The browser then sends the page's origin, or that DNS name as ``Host``. Other
-clients use an IP address or localhost, and send no origin.
+The API has no authentication, and any page in a browser on this machine can send requests to it. Headers give
+the two kinds of attack away:
 
-Browsers cannot use unix sockets directly, but ``ssh -L`` forwards ports to them. On a unix socket, other
-clients send arbitrary host names, so ``Host`` is checked only if there is an origin. Browsers send an origin
-with every request that changes something.
+- Cross-site request forgery, for example with a form: ``Origin`` or ``Sec-Fetch-Site`` shows another site.
+- DNS rebinding: ``Host`` is the attacker's DNS name, which resolves to the API's address.
 
-Metrics are open to every client that can connect, because Prometheus requests them by its targets' DNS names.
-Read-only requests may also use a name without a dot ("h1"), which no page on the internet has.
+Legitimate clients use an IP address or localhost as ``Host``, and send no foreign ``Origin``. There are three
+exceptions to the check of ``Host``:
+
+- On a unix socket, clients send arbitrary host names, so ``Host`` is checked only if the request has an
+  ``Origin``. A browser can reach a unix socket through ``ssh -L``, but it sends an ``Origin`` with every
+  request that changes something.
+- Requests for metrics are not checked at all, because Prometheus uses its targets' DNS names.
+- A GET may use a name without a dot ("h1"), because no page on the internet has such a name.
 """
 
 import socket
@@ -38,8 +42,8 @@ async def reject_web_pages(request: web.Request, handler: Handler) -> web.Stream
 def rejection_reason(
     host: str | None, origin: str | None, fetch_site: str | None, reads: bool = False
 ) -> str | None:
-    """Why a request with these headers is rejected; None if it is accepted."""
-    if host is not None and not _is_plain(host, reads):
+    """Why a request with these headers is rejected; None if it is accepted. ``reads``: it is a GET."""
+    if host is not None and not _is_safe_host(host, reads):
         return f"the request names the host {host!r}; use its IP address instead"
     if origin is not None and (host is None or origin.lower() != f"http://{host.lower()}"):
         return "the request comes from a web page of another site"
@@ -48,8 +52,8 @@ def rejection_reason(
     return None
 
 
-def _is_plain(host: str, reads: bool) -> bool:
-    """Whether no web page on the internet can have this ``Host``. ``reads``: the request is a GET."""
+def _is_safe_host(host: str, reads: bool) -> bool:
+    """Whether this ``Host`` is safe from DNS rebinding. ``reads``: the request is a GET."""
     try:
         name = urlsplit(f"//{host}").hostname
         if name == "localhost" or (reads and name and "." not in name and ":" not in name):

@@ -1,4 +1,7 @@
-"""The client of the control socket. It has few imports, because every command loads it."""
+"""The client with which CLI commands call the daemon's API over the control socket.
+
+Every command loads this module, so it has few imports, and defers those that are rarely needed.
+"""
 
 import json
 import os
@@ -41,7 +44,7 @@ class Client:
         self._command = command  # "tulle" or "weave", for advice in errors
 
     def get(self, *steps: str, wait: bool = False, timeout: float = TIMEOUT, **query: str) -> str:
-        """GET a path, whose parts are ``steps``, and return the text."""
+        """GET a path, and return the response's text. The arguments are as for ``request``."""
         return self.request("GET", steps, query, wait=wait, timeout=timeout).text
 
     def get_json(self, *steps: str, **query: str) -> Any:
@@ -66,7 +69,11 @@ class Client:
         accept: str = "*/*",
         timeout: float = TIMEOUT,
     ) -> Response:
-        """Send a request. ``steps`` are the unquoted parts of the path; ``wait``: without a timeout."""
+        """Send a request. Raises ``Refused`` for a response with an error status.
+
+        ``steps`` are the path's segments, not yet URL-quoted. ``wait``: wait for the response without a
+        timeout.
+        """
         target = "/" + "/".join(quote(step, safe=":", errors="surrogateescape") for step in steps)
         if query:
             target += "?" + urlencode(query, doseq=True, errors="surrogateescape")
@@ -88,17 +95,21 @@ class Client:
         return response
 
     def path_for_reading(self) -> str:
-        """The control socket, or the ``--status-group`` socket if this user may use only that.
+        """The socket for GET requests: the first of these that applies.
 
-        If neither exists, it is the socket of a daemon that runs in a container, such as a Docker plugin.
+        1. The control socket, if this user may use it.
+        2. The read-only socket of ``--status-group``, if this user may use it.
+        3. If the default control socket does not exist: the socket of a daemon that runs in a container, such
+           as a Docker plugin.
+        4. The control socket, so that the request fails with the usual error.
         """
         if os.access(self.path, os.W_OK):
             return self.path
         from tulle.api.listen import status_socket
 
-        other = status_socket(self.path)
-        if os.access(other, os.W_OK):
-            return other
+        read_only = status_socket(self.path)
+        if os.access(read_only, os.W_OK):
+            return read_only
         if self.path == DEFAULT_SOCKET and not os.path.exists(self.path):
             from tulle.api import single_instance
 
@@ -110,7 +121,10 @@ class Client:
         return self.pid() is not None
 
     def wait_until_exited(self, pid: int | None, timeout: float = TIMEOUT) -> bool:
-        """Wait until this process has exited. Without a ``pid``, poll the socket. False after a timeout."""
+        """Wait until the daemon's process has exited. Returns False after a timeout.
+
+        If ``pid`` is None or 0, wait until the control socket refuses connections instead.
+        """
         if pid:
             try:
                 handle = pidfd_open(pid)
@@ -142,6 +156,7 @@ class Client:
             return peer_pid(probe)
 
     def _unreachable(self, error: Exception, timeout: float = TIMEOUT) -> UserError:
+        """Translate an error of the socket into a message with advice."""
         if isinstance(error, (FileNotFoundError, ConnectionRefusedError, NotADirectoryError)):
             from tulle.api import single_instance
 

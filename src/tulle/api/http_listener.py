@@ -22,7 +22,7 @@ from tulle.host.sockets.client_limit import ClientLimit
 log = logging.getLogger(__name__)
 
 REQUEST_TIMEOUT = 10.0
-"""Seconds for the head of the first request on a connection, and for the body of each request."""
+"""Seconds in which a client must send the headers of its first request, and the body of each request."""
 
 IDLE_TIMEOUT = 75.0
 """Seconds after which a connection is closed if the client sends no request, or does not read the
@@ -32,7 +32,9 @@ LINGER_TIMEOUT = 1.0
 """Seconds for which the rest of a rejected body is read, so that the client can read the response."""
 
 STALL = 1.0
-"""A timer that is so many seconds late shows that the daemon was slow, so a request may be waiting unread."""
+"""Seconds. If a timeout fires later than this, the daemon itself was stalled, and the client's request may be
+waiting unread. The client then gets more time.
+"""
 
 MAX_CLIENTS = 512
 
@@ -43,15 +45,17 @@ class HttpListener:
     def __init__(
         self, app: web.Application, listener: socket.socket, clients: str, grace: float = 60.0
     ) -> None:
-        """``clients``: a description of the clients, for messages; ``grace``: seconds for requests in
-        progress when it stops."""
+        """``clients`` describes the clients in log messages, such as "clients of 127.0.0.1:6784".
+
+        ``grace``: the seconds that requests in progress get to finish when the listener stops.
+        """
         app.middlewares.insert(0, self._read_body)
         self._runner = web.AppRunner(app, handler_cancellation=True, shutdown_timeout=grace)
         self._listener = listener
         self._clients = clients
         self._limit = ClientLimit(MAX_CLIENTS)
         self._connections: dict[object, _Connection] = {}
-        """By aiohttp's protocol object, which is all that a request knows of its connection."""
+        """The open connections, keyed by aiohttp's protocol object, which ``request.protocol`` gives."""
         self._tasks = Tasks()
         self._accepting: asyncio.Task[None] | None = None
 
@@ -99,10 +103,10 @@ class HttpListener:
 
     @web.middleware
     async def _read_body(self, request: web.Request, handler: Handler) -> web.StreamResponse:
-        """Read the complete body before the request is handled. No timeout applies while it is handled."""
+        """Read the complete body with a timeout, and then call the handler without a timeout."""
         connection = self._connections.get(request.protocol)
         if connection is not None:
-            connection.begin()
+            connection.begin_request()
         try:
             async with asyncio.timeout(REQUEST_TIMEOUT):
                 await request.read()
@@ -116,11 +120,11 @@ class HttpListener:
             return await handler(request)
         finally:
             if connection is not None:
-                connection.end()
+                connection.end_request()
 
 
 class _RequestHandler(web.RequestHandler):
-    """Responds to malformed requests with one line."""
+    """aiohttp's protocol for one connection, changed to respond to a malformed request with one line."""
 
     __slots__ = ()
 
@@ -131,16 +135,19 @@ class _RequestHandler(web.RequestHandler):
         exc: BaseException | None = None,
         message: str | None = None,
     ) -> web.StreamResponse:
-        """See aiohttp, whose messages mark the position of the error on another line."""
+        """Shorten aiohttp's message, which has a further line that marks the error's position with ``^``."""
         if isinstance(exc, LineTooLong):
-            is_url = exc.args[1] == MAX_URL
+            is_url = exc.args[1] == MAX_URL  # ``args[1]`` is the exceeded limit
             message = URL_TOO_LONG if is_url else f"a header is too long (limit {exc.args[1]} bytes)"
         text = None if message is None else one_line(message.rstrip("^ \n")) + "\n"
         return super().handle_error(request, status, exc, text)
 
 
 class _Connection(asyncio.Protocol):
-    """Adds timeouts and the limit on clients to aiohttp's protocol."""
+    """Wraps aiohttp's protocol (``inner``) to add timeouts and the limit on clients.
+
+    A timer runs whenever no request is being handled, and aborts the connection when it expires.
+    """
 
     def __init__(
         self, inner: asyncio.Protocol, limit: ClientLimit, connections: dict[object, _Connection]
@@ -172,13 +179,13 @@ class _Connection(asyncio.Protocol):
         self._connections.pop(self._inner, None)
         self._inner.connection_lost(exc)
 
-    def begin(self) -> None:
-        """A request was received."""
+    def begin_request(self) -> None:
+        """A request's headers have arrived, so the connection is no longer idle."""
         self._stop_timer()
         self._limit.busy(self)
 
-    def end(self) -> None:
-        """The response was sent."""
+    def end_request(self) -> None:
+        """The request has been handled, so the connection is idle again."""
         self._limit.idle(self)
         if self._inner in self._connections:
             self._start_timer(IDLE_TIMEOUT)
@@ -201,12 +208,13 @@ class _Connection(asyncio.Protocol):
 
 
 def _closing(response: web.Response) -> web.Response:
+    """Make the connection close after this response."""
     response.force_close()
     return response
 
 
 def _logger() -> logging.Logger:
-    """The logger for aiohttp, without client errors, which the responses already report."""
+    """The logger for aiohttp. It drops errors that clients cause, because the response reports them."""
     logger = logging.getLogger("tulle.http")
     logger.addFilter(_is_server_error)  # only the first call adds it
     return logger

@@ -13,7 +13,7 @@ MAX_SOCKET_PATH = 107
 
 @dataclass(frozen=True, slots=True)
 class TcpAddress:
-    """A TCP port of this host. ``host`` 0.0.0.0: on all IPv4 addresses; ``::``: on all addresses."""
+    """A TCP address to listen on. The ``host`` 0.0.0.0 means all IPv4 addresses, and ``::`` all addresses."""
 
     host: IPv4Address | IPv6Address
     port: int
@@ -48,7 +48,7 @@ ListenAddress = TcpAddress | UnixAddress
 
 
 def parse_listen(text: str) -> ListenAddress:
-    """Parse one of the three forms, also ``unix:///path`` and ``tcp://ip:port``. Raises UserError."""
+    """Parse ``ip:port``, ``:port``, ``/path``, ``tcp://ip:port`` or ``unix:///path``. Raises UserError."""
     path = text.removeprefix("unix://")
     if path.startswith("/"):
         return UnixAddress(check_socket_path(path))
@@ -66,7 +66,7 @@ def parse_tcp(text: str, default_port: int | None = None) -> TcpAddress:
 
 
 def check_socket_path(path: str) -> str:
-    """Return the path if a unix socket can have it. Raises UserError."""
+    """Return the path if it is valid for a unix socket. Raises UserError."""
     if "\0" in path or not path:
         raise UserError("the path of a socket must not be empty or hold a NUL")
     if len(path.encode(errors="surrogateescape")) > MAX_SOCKET_PATH:

@@ -1,7 +1,7 @@
-"""Creates listening sockets.
+"""Creates the API's listening sockets, accepts their connections, and maintains their socket files.
 
-Other users can never connect to a unix socket, not even between bind and chmod, and the socket of a running
-daemon is not replaced.
+A unix socket is private from the moment it is bound, so other users cannot connect before its mode is set.
+The socket file of a running daemon is never replaced.
 """
 
 import asyncio
@@ -63,11 +63,11 @@ def listen_unix(path: str) -> socket.socket:
     try:
         Path(path).parent.mkdir(parents=True, exist_ok=True)
         _remove_stale(path)
-        before = os.umask(0o177)
+        previous_umask = os.umask(0o177)
         try:
             listener.bind(path)
         finally:
-            os.umask(before)
+            os.umask(previous_umask)
         listener.listen(BACKLOG)
     except OSError as error:
         listener.close()
@@ -83,7 +83,7 @@ def is_listening(path: str) -> bool:
             probe.connect(path)
         except FileNotFoundError, ConnectionRefusedError, NotADirectoryError:
             return False
-        except OSError as error:  # a listener with a full backlog causes these two
+        except OSError as error:  # these two errors come from a listener whose backlog is full
             return isinstance(error, BlockingIOError | TimeoutError)
         return True
 
@@ -109,14 +109,15 @@ async def accept_connections(
 async def keep_socket_file(
     path: str, listener_inode: int, listen_again: Callable[[], Awaitable[int]]
 ) -> None:
-    """Create a socket again whenever its file is removed, until cancelled.
+    """Recreate a unix socket whenever its file is removed or replaced. Runs until cancelled.
 
-    ``listen_again`` does that, and returns the new inode. It raises UserError or OSError.
+    ``listener_inode`` is the inode number of the current file. ``listen_again`` creates the new socket, and
+    returns its inode number. It may raise UserError or OSError.
     """
 
     async def restore() -> None:
         nonlocal listener_inode
-        if inode_of(path) != listener_inode:  # for example by a cleaner of temporary files
+        if inode_of(path) != listener_inode:  # removed, for example by a cleaner of temporary files
             listener_inode = await listen_again()
             log.warning("%s was removed; created it again", path)
 

@@ -1,4 +1,4 @@
-"""One HTTP request over a unix socket. It has few imports, because every command loads it."""
+"""Sends one HTTP request over a unix socket. Every CLI command loads this module, so it has few imports."""
 
 import socket
 import sys
@@ -6,9 +6,11 @@ import sys
 DEFAULT_SOCKET = "/run/tulle/tulle.sock"
 """The control socket of the daemon."""
 MAX_URL = 256 * 1024
-"""Bytes in the path and query of a request: enough for the longest template, with each character quoted."""
+"""The limit in bytes for a request's path and query. It fits the longest template of ``tulle report -f``,
+even if each character is URL-quoted.
+"""
 URL_TOO_LONG = f"the request is too long (limit {MAX_URL} bytes); give fewer or shorter arguments"
-_UCRED_SIZE, _PID_SIZE = 12, 4
+_UCRED_SIZE, _PID_SIZE = 12, 4  # bytes of the kernel's ``struct ucred``, and of its first field
 
 
 def peer_pid(connection: socket.socket) -> int:
@@ -18,10 +20,10 @@ def peer_pid(connection: socket.socket) -> int:
 
 
 def send_request(path: str, request: bytes, timeout: float | None) -> tuple[int, str]:
-    """Send a request; returns the status and the text of the response. Raises OSError.
+    """Send a complete HTTP/1.0 request, and return the response's status and text. Raises OSError.
 
-    To import http.client would take a third of the start time of a command. An HTTP/1.0 response ends with
-    the connection and is not chunked.
+    This avoids http.client, whose import would take a third of a command's start time. An HTTP/1.0 response
+    is easy to read: it ends with the connection, and is not chunked.
     """
     with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as connection:
         connection.settimeout(timeout)

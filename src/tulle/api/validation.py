@@ -1,4 +1,4 @@
-"""Validates host names, peer addresses and container ids that users supply."""
+"""Validates values that users supply: booleans, DNS names, peer addresses, container ids and ports."""
 
 import re
 from ipaddress import IPv4Address
@@ -44,7 +44,10 @@ def parse_extra_host(entry: str) -> tuple[str, IPv4Address]:
 
 
 def in_domain(name: str, domain: str) -> bool:
-    """Whether a fully qualified name is in the domain. Case and a final dot are ignored."""
+    """Whether a fully qualified name is in ``domain``, which must end with a dot. Case is ignored.
+
+    The name's own final dot is optional.
+    """
     full = name.lower().rstrip(".") + "."
     return full == domain.lower() or full.endswith("." + domain.lower())
 
