@@ -1,4 +1,7 @@
-"""Parses the values of launch flags."""
+"""Parsers for the values of the daemon's flags. Each takes the user's text, and raises UserError.
+
+``options.PARSERS`` says which flag uses which parser.
+"""
 
 import grp
 import re
@@ -19,7 +22,7 @@ LOG_LEVELS = ("debug", "info", "warning", "error")
 
 
 def whole_number(text: str, low: int, high: int, what: str) -> int:
-    """An integer from ``low`` to ``high``."""
+    """An integer from ``low`` to ``high``. ``what`` describes it in the error, such as "a port"."""
     digits = text.strip()
     if not (digits.isascii() and digits.isdigit() and len(digits) <= 12 and low <= int(digits) <= high):
         raise UserError(f"{text!r} is not {what}; choose a whole number from {low} to {high}")
@@ -37,7 +40,7 @@ def port_ranges(text: str) -> tuple[range, ...]:
 
 
 def seconds(text: str, low: float, high: float) -> float:
-    """A duration such as ``5``, ``5s``, ``500ms`` or ``1m``."""
+    """A duration such as ``5``, ``5s``, ``500ms`` or ``1m``, in seconds from ``low`` to ``high``."""
     match = _DURATION.match(text.strip())
     value = float(match[1]) * {"ms": 0.001, "m": 60.0}.get(match[2], 1.0) if match else -1.0
     if not low <= value <= high:
@@ -46,7 +49,7 @@ def seconds(text: str, low: float, high: float) -> float:
 
 
 def boolean(text: str) -> bool:
-    """See ``parse_boolean``. An empty variable is false."""
+    """Like ``parse_boolean``, but empty text is false, because an environment variable may be empty."""
     return bool(text.strip()) and parse_boolean(text)
 
 
@@ -101,7 +104,7 @@ def bootstrap(text: str) -> Bootstrap:
 
 
 def host_address(text: str) -> str:
-    """An address of this host, of either family."""
+    """An IPv4 or IPv6 address without a port, in its canonical form."""
     host, port = split_port(text)
     ip = parse_ip_address(host)
     if ip is None or port is not None:
@@ -110,14 +113,14 @@ def host_address(text: str) -> str:
 
 
 def subnets(text: str) -> tuple[IPv4Network | IPv6Network, ...]:
-    """Subnets of hosts."""
+    """A list of IPv4 and IPv6 subnets."""
     return tuple(_ipv6_subnet(part) if ":" in part else parse_subnet(part) for part in split_list(text))
 
 
 def addresses_or_subnets(text: str) -> tuple[IPv4Network | IPv6Network, ...]:
     """Like ``subnets``, but single addresses are accepted too."""
     try:
-        if "%" in text:  # Python accepts any text as the zone
+        if "%" in text:  # an IPv6 zone, for which Python would accept any text
             raise ValueError
         return tuple(map(ip_network, split_list(text)))
     except ValueError:
@@ -161,7 +164,8 @@ def group(text: str) -> int:
     try:
         return grp.getgrnam(text).gr_gid
     except KeyError, ValueError:
-        # The package's libraries can keep a name service module from loading, but a number needs no lookup.
+        # The group may exist: the libraries that tulle's packages bundle can keep an NSS module from
+        # loading. So the message also suggests the number, which needs no lookup.
         raise UserError(
             f"cannot find the group {text[:40]!r}; create it with `groupadd`, or specify its number"
         ) from None
@@ -177,7 +181,10 @@ def log_level(text: str) -> str:
 
 
 def interface_name(text: str, longest: int = 12) -> str:
-    """The name of a network interface, short enough for the suffixes of derived names."""
+    """A network interface's name of at most ``longest`` characters.
+
+    Linux allows 15, but tulle derives further names by appending suffixes.
+    """
     if len(text) > longest or not re.match(r"[A-Za-z0-9_.-]+\Z", text) or text in (".", ".."):
         raise UserError(
             f"{text[:40]!r} is not an interface name; use 1 to {longest} letters, digits, _ . or -"
@@ -186,6 +193,5 @@ def interface_name(text: str, longest: int = 12) -> str:
 
 
 def bridge_name(text: str) -> str:
-    """An interface name that leaves room for the suffixes of the data path's interfaces, as in
-    ``tulle-tap``."""
+    """The bridge's name. It must leave room for the suffix of derived names, as in ``tulle-tap``."""
     return interface_name(text, 11)

@@ -7,6 +7,9 @@ _SPACED_RANGE = re.compile(r"(?<=\d)\s*-\s*(?=\d)")
 
 
 def split_list(values: str | Iterable[str]) -> tuple[str, ...]:
-    """The items of an option that is repeated, or separated by commas or spaces. ``80 - 90`` is one item."""
+    """Split a list option, which users may repeat, or separate by commas or spaces. Duplicates are dropped.
+
+    A range with spaces, such as ``80 - 90``, is one item.
+    """
     text = values if isinstance(values, str) else " ".join(values)
     return tuple(dict.fromkeys(_SPACED_RANGE.sub("-", text).replace(",", " ").split()))

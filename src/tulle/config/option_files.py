@@ -1,4 +1,4 @@
-"""Checks the files that options name."""
+"""Checks that the files which the daemon's options refer to are readable."""
 
 import os
 import stat
@@ -7,10 +7,14 @@ from collections.abc import Iterable
 from tulle.config.options import DEFAULT_RESOLV_CONF, LaunchOptions
 
 FILES = ("resolv_conf", "tlscacert", "tlscert", "tlskey")
+"""The flags whose value is the path of a file."""
 
 
 def unreadable_files(options: LaunchOptions, flags: Iterable[str]) -> dict[str, str]:
-    """Why this process cannot read the file of each of these flags, by flag. Defaults may be missing."""
+    """For each of these flags whose file this process cannot read, a message with the reason.
+
+    Flags with their default value are skipped, because a default file may be missing.
+    """
     paths = {flag: getattr(options, flag) for flag in flags}
     reasons = {
         flag: _why_unreadable(path) for flag, path in paths.items() if path not in ("", DEFAULT_RESOLV_CONF)
@@ -19,7 +23,10 @@ def unreadable_files(options: LaunchOptions, flags: Iterable[str]) -> dict[str, 
 
 
 def _why_unreadable(path: str) -> str:
-    """Does not open the file, because that would disturb the writer of a named pipe."""
+    """The reason, or "" if the file is readable.
+
+    The file is not opened, because that would disturb the writer of a named pipe.
+    """
     try:
         if stat.S_ISDIR(os.stat(path).st_mode):
             return "it is a directory"

@@ -1,7 +1,10 @@
 """Parses and validates the daemon's options (``tulle daemon run``).
 
-Flags are text from the command line, the environment, or the process that starts a daemon in the background.
-The result is one immutable value. Nothing here accesses the system.
+Flags arrive as text: from the command line, the environment, or the process that starts a daemon in the
+background. ``parse_options`` parses each flag, checks them against each other, and returns one immutable
+``LaunchOptions``. Nothing here accesses the system.
+
+A flag is identified by its field name: ``dns_ttl`` for ``--dns-ttl``.
 """
 
 import os
@@ -41,18 +44,19 @@ ALWAYS, ON_REQUEST = "always", "on-request"
 """The values of ``container_ipv6``."""
 ALLOW, REFUSE = "allow", "refuse"
 """The values of ``weave_net_peers``."""
-# A further line of the settings file, inside a value.
+# Matches a line of /etc/default/tulle that has become part of a value, because a quotation mark is missing.
 _NEXT_SETTING = re.compile(r"\n\s*(export\s+)?[A-Za-z_]\w*=")
 RawValue = str | bool | Sequence[str]
 Raw = Mapping[str, RawValue | None]
+"""Unparsed flags by field name. None means that the flag was not given."""
 
 
 @dataclass(frozen=True, slots=True)
 class LaunchOptions(ProxyOptions):
-    """The parsed flags. ``tulle daemon run --help`` has the meaning of each, from ``tulle.cli.flags``.
+    """The parsed flags. ``tulle daemon run --help`` and ``tulle.cli.flags`` explain each.
 
-    For the options in ``INHERITED``, the defaults here are a new cluster's. The daemon replaces them with its
-    own cluster's (``features/membership/inherited_options.py``).
+    A host inherits some options from its cluster (``shared_options.INHERITED``). The defaults here are those
+    of a new cluster, and the daemon replaces them (``features/membership/inherited_options.py``).
     """
 
     peers: tuple[str, ...] = ()
@@ -89,11 +93,11 @@ class LaunchOptions(ProxyOptions):
     status_addr: ListenAddress | None = None
     status_group: int | None = None
     metrics_addr: ListenAddress | None = None
-    docker_api: str | None = None  # None: the default socket, or with ``resume`` the last one; "": no Docker
+    docker_api: str | None = None  # None: the default socket (with ``resume``: the last run's); "": no Docker
     no_plugin: bool = False
     plugin_name: str = "tulle"
     plugin_v2: bool = False
-    cni: bool | None = None  # None: the networks stay in CNI if an earlier version has installed them
+    cni: bool | None = None  # None: keep the CNI networks if an earlier version has installed them
     kubernetes: bool = False
     no_network_policy: bool = False
     ip_families: str | None = None  # None: as in the Kubernetes cluster
@@ -104,14 +108,16 @@ class LaunchOptions(ProxyOptions):
     log_level: str = "info"
     state_dir: str = "/var/lib/tulle"
     socket: str = DEFAULT_SOCKET
-    # Users cannot set the rest.
+    # The remaining fields are not flags. tulle derives them.
     settings_problems: tuple[str, ...] = ()  # lines of the settings file without their intended effect
     is_upgraded: bool = False  # the host first started with 0.15 or older; the daemon reads it from its state
     awaits_port_limits: bool = False  # a new host that has not learned its cluster's ``PORT_LIMITS`` yet
-    closed_http_addr: ListenAddress | None = None  # ``http_addr``, if it needs ``insecure_listeners``
+    # The value of ``--http-addr`` if it is not opened, because it would need ``--insecure-listeners``.
+    closed_http_addr: ListenAddress | None = None
     trusts_no_subnet: bool = False  # ``trusted_subnets`` was given, and is empty
-    given: frozenset[str] = field(default=frozenset(), compare=False)  # the fields that have a flag
-    # What the user has set, if anything, because a Kubernetes node replaces the defaults.
+    given: frozenset[str] = field(default=frozenset(), compare=False)  # the flags that were given
+    # On a Kubernetes node, the daemon replaces ``ipalloc_range`` and ``ipalloc_init``. These two fields keep
+    # what the user gave; None if the flag was not given.
     chosen_range: IPv4Network | None = None
     chosen_bootstrap: Bootstrap | None = None
 
@@ -122,7 +128,7 @@ class LaunchOptions(ProxyOptions):
 
     @property
     def ipv6_by_default(self) -> bool:
-        """Whether a network has IPv6 although its user has not requested it."""
+        """Whether a network gets IPv6 even if its user has not requested it."""
         return self.container_ipv6 == ALWAYS
 
     @property
@@ -137,8 +143,7 @@ class LaunchOptions(ProxyOptions):
 
     @property
     def wait_directory(self) -> str:
-        """The directory that is mounted into containers created through the proxy. It must survive a
-        reboot."""
+        """The directory that the Docker API proxy mounts into containers. It must survive a reboot."""
         return os.path.join(self.state_dir, "wait")
 
     @property
@@ -155,7 +160,7 @@ class LaunchOptions(ProxyOptions):
 
 
 def as_texts(options: LaunchOptions, names: Iterable[str]) -> dict[str, str]:
-    """The values of these fields as the command line has them, without the defaults of ``LaunchOptions``."""
+    """The values of these fields in command-line syntax. Fields with their default value are left out."""
     default = LaunchOptions()
     values = {name: getattr(options, name) for name in names}
     return {name: _as_text(value) for name, value in values.items() if value != getattr(default, name)}
@@ -170,7 +175,7 @@ def _as_text(value: object) -> str:
 
 
 class FlagError(UserError):
-    """An invalid flag. ``flag`` is its field name, ``text`` the message without it."""
+    """An invalid flag. ``flag`` is its field name, and ``text`` the message without the flag in front."""
 
     def __init__(self, flag: str, text: str) -> None:
         super().__init__(f"--{flag.replace('_', '-')}: {text}")
@@ -204,6 +209,8 @@ def _families(text: str) -> str:
 
 
 def _mode(*modes: str) -> Callable[[str], str]:
+    """A parser that accepts one of these words, in any case."""
+
     def parse(text: str) -> str:
         if text.lower() not in modes:
             raise UserError(f"{text[:60]!r} is not a mode; use {' or '.join(modes)}")
@@ -217,6 +224,7 @@ def _number(low: int, high: int, what: str) -> Callable[[str], int]:
 
 
 def _optional(parse: Callable[[str], Any]) -> Callable[[str], Any]:
+    """A parser like ``parse`` that returns None for empty text."""
     return lambda text: parse(text) if text else None
 
 
@@ -269,12 +277,14 @@ LISTS: Mapping[str, Callable[[str], Any]] = {
     "peers": check_target,
     "proxy_listen": lambda text: parse_listen(text.removeprefix("=")),  # users write -H=ADDR, as for Docker
 }
+"""The flags that are lists, each with the parser of one item."""
 _DERIVED = ("settings_problems", "is_upgraded", "awaits_port_limits", "trusts_no_subnet")
-"""Fields that users cannot give as flags."""
+"""Fields that ``parse_options`` accepts, although they are not flags that users can give."""
 
 SWITCHES = tuple(
     field.name for field in fields(LaunchOptions) if field.type is bool and field.name not in _DERIVED
 )
+"""The flags without a value."""
 
 
 def parse_options(raw: Raw) -> LaunchOptions:
@@ -298,9 +308,10 @@ def parse_options(raw: Raw) -> LaunchOptions:
 
 
 def closed_listeners(options: LaunchOptions) -> list[FlagError]:
-    """The listeners that stay closed, because anybody who reaches them would be root.
+    """An error for each listener that the daemon does not open, because its clients would gain root access.
 
-    A first start and ``set`` refuse such options. A host that has run starts, and reports them.
+    A host's first start and ``tulle set`` fail with these errors. A host that has run before starts anyway,
+    and reports them as problems.
     """
     closed = []
     if address := options.closed_http_addr:
@@ -317,7 +328,7 @@ def closed_listeners(options: LaunchOptions) -> list[FlagError]:
 
 
 def is_same(flag: str, first: RawValue | None, second: RawValue | None) -> bool:
-    """Whether two values of a flag are valid and have the same meaning. None is the default."""
+    """Whether two values of a flag are valid and mean the same. None is the default; order is ignored."""
 
     def meaning(value: RawValue | None) -> object:
         parsed = getattr(LaunchOptions(), flag) if value is None else _parse(flag, value)
@@ -330,11 +341,16 @@ def is_same(flag: str, first: RawValue | None, second: RawValue | None) -> bool:
 
 
 def _parse(flag: str, value: RawValue) -> Any:
-    """The value, without spaces around it: settings files may have carriage returns."""
+    """Parse one flag. Raises FlagError.
+
+    White space around a value other than the password is removed, because a settings file may have carriage
+    returns.
+    """
     try:
         if flag in LISTS:
             assert not isinstance(value, (str, bool))
-            items = (item for text in value for item in split_list(text) or [""])  # "" is an error
+            # An empty value becomes the item "", which the parser rejects.
+            items = (item for text in value for item in split_list(text) or [""])
             return tuple(dict.fromkeys(map(LISTS[flag], items)))
         if flag == "settings_problems":  # found by ``launch``, not given by users
             return tuple(str(value).splitlines())
@@ -356,7 +372,7 @@ def _check_together(options: LaunchOptions, given: Raw) -> None:
         for flag in ("ipalloc_init", "ipalloc_default_subnet"):
             if flag in given:
                 raise FlagError(flag, "an empty --ipalloc-range turned address allocation off")
-    elif "ipalloc_range" in given or not options.kubernetes:  # a node learns its range later
+    elif "ipalloc_range" in given or not options.kubernetes:  # otherwise the range is not known yet
         _check_default_subnet(options.ipalloc_default_subnet, options.ipalloc_range)
     if options.cni and options.socket != DEFAULT_SOCKET:
         raise FlagError("cni", f"its plugin uses {DEFAULT_SOCKET}; leave --socket out")
@@ -387,8 +403,8 @@ def _check_kubernetes(options: LaunchOptions) -> None:
         "socket": (options.socket != DEFAULT_SOCKET, f"the CNI plugin uses {DEFAULT_SOCKET}"),
         "docker_api": (bool(options.docker_api), "a Kubernetes node connects only pods"),
     }
-    for flag, (is_given, reason) in conflicts.items():
-        if is_given:
+    for flag, (is_in_conflict, reason) in conflicts.items():
+        if is_in_conflict:
             raise FlagError(flag, f"{reason}; leave this option or --kubernetes out")
 
 
@@ -402,15 +418,16 @@ def _check_default_subnet(subnet: IPv4Network | None, whole: IPv4Network) -> Non
 
 
 def _check_listeners(options: LaunchOptions) -> None:
+    """Raise FlagError if two flags use the same address."""
     mesh_port = TcpAddress(ip_address(options.host or "::"), options.port)
     taken: list[tuple[str, ListenAddress | str]] = [("port", mesh_port), ("socket", options.socket)]
     for flag in ("http_addr", "status_addr", "metrics_addr"):
         address = getattr(options, flag)
         if address is None:
             continue
-        for other, theirs in taken:
-            if _clash(address, theirs):
-                raise FlagError(flag, f"{address} is taken by --{other.replace('_', '-')}")
+        for other_flag, other_address in taken:
+            if _clash(address, other_address):
+                raise FlagError(flag, f"{address} is taken by --{other_flag.replace('_', '-')}")
         taken.append((flag, address))
 
 

@@ -1,4 +1,7 @@
-"""The daemon options of the Docker API proxy."""
+"""The daemon's options for its Docker API proxy, and the host names that the proxy derives from them.
+
+The proxy stands between Docker's clients and the engine, and attaches the containers that they start.
+"""
 
 import re
 from dataclasses import dataclass
@@ -8,18 +11,15 @@ from tulle.errors import UserError
 
 DEFAULT_MATCH, DEFAULT_REPLACEMENT = "(.*)", "$1"
 _GROUP = re.compile(r"\$(?:(\w+)|\{(\w+)\}|(\$))")
+"""A reference in ``hostname_replacement``. The groups match ``$name``, ``${name}`` and ``$$``."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ProxyOptions:
-    """How the proxy listens, and how it attaches containers.
-
-    ``proxy_listen`` empty: the default socket. ``without_dns``: containers keep their DNS server and host
-    name. ``tls``: clients on TCP must use TLS; ``tlsverify``: with a certificate signed by ``tlscacert``.
-    """
+    """How the proxy listens, and how it attaches containers. ``tulle.cli.flags`` explains each field."""
 
     no_proxy: bool = False
-    proxy_listen: tuple[ListenAddress, ...] = ()
+    proxy_listen: tuple[ListenAddress, ...] = ()  # empty: the default socket
     hostname_from_label: str = ""
     hostname_match: str = DEFAULT_MATCH
     hostname_replacement: str = DEFAULT_REPLACEMENT
@@ -27,14 +27,14 @@ class ProxyOptions:
     no_default_ipalloc: bool = False
     no_rewrite_hosts: bool = False
     no_multicast_route: bool = False
-    without_dns: bool = False
-    tls: bool = False
-    tlsverify: bool = False
+    without_dns: bool = False  # containers keep their DNS server and host name
+    tls: bool = False  # TCP clients must use TLS
+    tlsverify: bool = False  # TCP clients must also have a certificate that ``tlscacert`` has signed
     tlscacert: str = ""
     tlscert: str = ""
     tlskey: str = ""
     no_detect_tls: bool = False
-    insecure_listeners: bool = False  # also for ``http_addr``
+    insecure_listeners: bool = False  # applies to ``--http-addr`` too
 
     @property
     def has_tls_options(self) -> bool:
@@ -47,7 +47,7 @@ class ProxyOptions:
 
     @property
     def detect_tls(self) -> bool:
-        """Whether TCP clients get the engine's TLS settings."""
+        """Whether the proxy copies the TLS settings for its TCP clients from the Docker engine."""
         return not (self.has_tls_options or self.no_detect_tls)
 
 
@@ -61,9 +61,10 @@ def hostname_match(pattern: str) -> str:
 
 
 def derived_hostname(options: ProxyOptions, name: str, labels: dict[str, str]) -> str:
-    """The default host name of a container, from its label or name; empty if it has neither.
+    """The default host name of a container; "" if it has neither a name nor the label.
 
-    Each match of ``hostname_match`` in that text is replaced by ``hostname_replacement``.
+    The value of the label ``hostname_from_label`` is used, or else the container's ``name``. In that text,
+    each match of ``hostname_match`` is replaced by ``hostname_replacement``.
     """
     name = labels.get(options.hostname_from_label) or name
     if not name:
