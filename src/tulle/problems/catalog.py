@@ -10,8 +10,10 @@ from tulle.remedies import REJOIN
 
 
 class Severity(StrEnum):
-    """``ERROR``: traffic or new containers fail. ``WARNING``: something is degraded or not in effect.
-    ``INFO``: something that an operator may have intended, such as an open port or maintenance.
+    """How urgent a problem is.
+
+    ``ERROR``: traffic or new containers fail. ``WARNING``: something is degraded or not in effect. ``INFO``:
+    something that an operator may have intended, such as an open port or maintenance.
     """
 
     ERROR = "error"
@@ -21,7 +23,11 @@ class Severity(StrEnum):
 
 @unique
 class Code(Enum):
-    """A kind of problem. Users see ``HOST_DRAINED`` as ``host-drained``."""
+    """A kind of problem. Users see ``HOST_DRAINED`` as ``host-drained``.
+
+    Each value is the severity, the meaning and the usual remedy. Both texts are written for users. "The
+    message" in them is the problem's line in ``tulle status``, which has the details of the case.
+    """
 
     def __init__(self, severity: Severity, meaning: str, remedy: str) -> None:
         self.severity = severity

@@ -1,6 +1,4 @@
-"""The table of which problem codes can cause which others. ``tulle status`` lists a consequence under its
-cause.
-"""
+"""Which problem codes can cause which others. ``tulle status`` lists a problem under its cause."""
 
 from collections.abc import Mapping
 

@@ -11,11 +11,12 @@ from tulle.problems.catalog import Code
 class Problem(msgspec.Struct, frozen=True):
     """Something that needs an operator's attention.
 
-    ``facts``: what is wrong, with names and numbers. ``remedy``: what to do in this case; if it is empty, the
-    catalog's remedy applies. ``hosts``: the peer IDs of the hosts that it is about, which link it to a cause.
-
-    ``topic``: set it if several hosts describe one problem in different words, for example to the name of a
-    split network. ``status`` shows problems with the same code and topic once.
+    - ``facts``: what is wrong, with names and numbers.
+    - ``remedy``: what to do in this case. If it is empty, the code's remedy in the catalog applies.
+    - ``hosts``: the peer IDs of the hosts that the problem is about. ``status`` uses them to find another
+      problem about the same hosts that causes this problem.
+    - ``topic``: set it if several hosts describe one problem in different words, for example to the name of a
+      split network. ``status`` shows problems with the same code and topic only once.
     """
 
     code: Code
@@ -33,7 +34,11 @@ class Problem(msgspec.Struct, frozen=True):
 
 
 def limited(problems: Iterable[Problem], limit: int, rest: str, remedy: str) -> list[Problem]:
-    """At most ``limit`` problems of each code, so that no code hides another, and then "N more ``rest``"."""
+    """Keep the first ``limit`` problems of each code, and replace that code's others by one summary.
+
+    The summary reads "N more ``rest``", and has this ``remedy``. The limit applies to each code separately,
+    so that many problems of one code cannot hide another code.
+    """
     counts = Counter[Code]()
     shown = []
     for problem in problems:

@@ -1,4 +1,7 @@
-"""Generates the reference: ``python -m tulle.problems.reference > docs/reference/problems.md``."""
+"""Generates the manual's page of problem codes from the catalog.
+
+Run ``python -m tulle.problems.reference > docs/reference/problems.md``.
+"""
 
 import textwrap
 
