@@ -1,8 +1,10 @@
 """Merges the problems of all hosts into one list, in which each problem appears once.
 
-Many hosts can report the same problem, each in its own words: all see that h3 is unreachable, and both ends
-see that their path is slow. So each problem has *subjects*, such as "h3 has failed", and a problem without a
-new subject is a repetition.
+Many hosts can report the same problem, each in its own words: all hosts see that h3 is unreachable, and both
+ends of a path see that it is slow. So problems are compared by their *subjects*, such as "h3 has failed" or
+"the path between h1 and h2 is slow". A problem about several hosts has several subjects. If all subjects of a
+problem are already listed, the problem is a repetition, and its host is only added to ``reported_by`` of the
+listed problems.
 """
 
 from collections.abc import Hashable, Mapping, Sequence
@@ -31,8 +33,10 @@ _ABOUT_PATHS = {
 
 
 def merge_problems(by_host: Mapping[str, Sequence[ProblemReport]]) -> list[ClusterProblem]:
-    """One list from the problems of each peer ID. Of a repeated problem, the first host's words are kept,
-    unless another host knows more.
+    """Merge the hosts' lists of problems, which are keyed by peer ID.
+
+    A repeated problem keeps the text of the first host that reports it, unless a later host knows a more
+    specific cause.
     """
     merger = _Merger()
     for host, problems in by_host.items():
@@ -41,17 +45,19 @@ def merge_problems(by_host: Mapping[str, Sequence[ProblemReport]]) -> list[Clust
 
 
 class _Merger:
+    """Builds the list ``merged``, one host at a time."""
+
     def __init__(self) -> None:
         self.merged: list[ClusterProblem] = []
         self._index_of: dict[Hashable, int] = {}
-        """For each subject, and for each ``_kind``, the first problem in ``merged`` that has it."""
+        """For each subject and each ``_kind``, the index of the first problem in ``merged`` that has it."""
 
     def add(self, host: str, problems: Sequence[ProblemReport]) -> None:
         """Add all problems of one host. They are compared only with earlier hosts' problems."""
         first_new = len(self.merged)
         indexes = [self._place(host, problem) for problem in problems]
         for problem, index in zip(problems, indexes, strict=True):
-            if index < first_new:
+            if index < first_new:  # a repetition
                 continue
             for subject in (*_subjects(host, problem), _kind(problem)):
                 self._index_of.setdefault(subject, index)
@@ -59,7 +65,7 @@ class _Merger:
                 self.merged[index] = structs.replace(self.merged[index], cause=indexes[problem.cause])
 
     def _place(self, host: str, problem: ProblemReport) -> int:
-        """Append the problem, or add the host to the problems that it repeats. Returns its index."""
+        """Append the problem, or add the host to the problems that it repeats. Returns the merged index."""
         if not (repeated := self._repeated(host, problem)):
             self.merged.append(_listed(problem, [host]))
             return len(self.merged) - 1
@@ -72,7 +78,7 @@ class _Merger:
         return repeated[0]
 
     def _repeated(self, host: str, problem: ProblemReport) -> list[int]:
-        """The indexes of the problems that together have all its subjects; none if it has a new subject."""
+        """The indexes of the listed problems that cover this problem's subjects; empty if one is new."""
         subjects = _subjects(host, problem)
         if not all(subject in self._index_of for subject in subjects):
             return []
@@ -80,23 +86,28 @@ class _Merger:
 
 
 def _listed(problem: ProblemReport, reported_by: list[str]) -> ClusterProblem:
+    """Convert a host's problem for the merged list. ``cause`` is dropped: it indexes the host's own list."""
     fields = structs.asdict(structs.replace(problem, cause=None))
     return ClusterProblem(**fields, reported_by=reported_by)
 
 
 def _is_more_specific(problem: ProblemReport, listed: ProblemReport) -> bool:
-    """Only the hosts that dial a failed host find out that its machine responds, or why it refuses."""
+    """Whether ``problem`` says why a host is unreachable, while ``listed`` only says that it is.
+
+    Only the hosts that dial the failed host learn that its machine responds, or why it refuses connections.
+    """
     codes = Code.DAEMON_UNREACHABLE, Code.DAEMON_HUNG, Code.CONNECTION_REFUSED
     has_cause = problem.code in map(str, codes)
     return has_cause and listed.code == str(Code.HOST_UNREACHABLE) and listed.hosts == problem.hosts
 
 
 def _kind(problem: ProblemReport) -> str:
-    """The problem's code. The codes for a failed host count as one, because hosts have different evidence."""
+    """The problem's code. All codes for a failed host are one kind, because each host has other evidence."""
     return "host failed" if problem.code in _HOST_FAILED else problem.code
 
 
 def _subjects(host: str, problem: ProblemReport) -> list[Hashable]:
+    """What the problem that ``host`` reports is about, as keys that are equal on all hosts that see it."""
     kind = _kind(problem)
     if problem.topic:
         return [(kind, problem.topic)]
@@ -109,7 +120,11 @@ def _subjects(host: str, problem: ProblemReport) -> list[Hashable]:
 
 
 def _has_valid_cause(problem: ProblemReport, problems: Sequence[ProblemReport]) -> bool:
-    """Whether its chain of causes ends. Another host's list may have a cycle, which would hide problems."""
+    """Whether the problem has a cause, and the chain of causes ends at a problem without one.
+
+    The list comes from another host, so it may have an invalid index or a cycle. Problems in a cycle would
+    never be printed.
+    """
     cause = problem.cause
     for _ in problems:
         if cause is None or not 0 <= cause < len(problems):

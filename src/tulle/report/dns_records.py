@@ -1,4 +1,7 @@
-"""Decodes the DNS entries of a report into records, whose stored names also encode readiness."""
+"""Decodes the report's raw DNS entries into records with their readiness.
+
+An entry's stored name also encodes readiness, as in ``_unhealthy.web``. ``names.catalog`` has the format.
+"""
 
 from ipaddress import IPv4Address
 
@@ -10,7 +13,7 @@ from tulle.report.schema import DnsReport
 
 
 def records_of(dns: DnsReport | None) -> dict[Record, Readiness]:
-    """The live records, each with its readiness as the reporting host sees it."""
+    """The records that are not deleted, each with its readiness as the reporting host sees it."""
     if dns is None:
         return {}
     failed, drained = set(map(parse_name, dns.failed_hosts)), set(map(parse_name, dns.drained_hosts))

@@ -1,5 +1,6 @@
-"""Keeps missing ephemeral hosts from looking like failures in ``tulle status``: they are expected
-to vanish.
+"""Keeps missing ephemeral hosts from looking like failures in ``tulle status``.
+
+An ephemeral host is expected to vanish, and the cluster then removes it automatically.
 """
 
 from msgspec.structs import replace
@@ -18,9 +19,9 @@ def ephemeral_hosts(report: Report) -> dict[str, HostReport]:
 def without_ephemeral_hosts(report: Report) -> Report:
     """The report without the other ephemeral hosts, so that no problems are derived for them.
 
-    Even connected ones are left out: a host that has just lost power looks like a host with a bad path. No
-    real problem is hidden, because a running ephemeral host reports its paths to the permanent hosts
-    itself.
+    Connected ephemeral hosts are left out too, because a host that has just lost power still looks connected,
+    with a bad path. This hides no real problem: if the ephemeral host is running, it reports the bad path to
+    a permanent host from its own end.
     """
     hosts, router, ipam = ephemeral_hosts(report), report.router, report.ipam
     if not hosts:

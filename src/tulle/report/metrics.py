@@ -1,4 +1,8 @@
-"""Converts the report to Prometheus metrics."""
+"""Converts the status report to Prometheus metrics.
+
+Metrics whose names begin with ``weave_`` keep Weave Net's names. In labels, ``carrier`` is the transport,
+``peer`` a peer ID, and ``nickname`` a host name. A "shortcut" is a direct path.
+"""
 
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
@@ -30,7 +34,7 @@ _FASTDP = "fastdp"
 
 
 class _Snapshot(Collector):
-    """Passes existing metrics to the library."""
+    """A collector for ``prometheus_client`` that returns metrics which are already computed."""
 
     def __init__(self, metrics: Iterable[Metric]) -> None:
         self._metrics = list(metrics)
@@ -40,6 +44,7 @@ class _Snapshot(Collector):
 
 
 def exposition(report: Report) -> bytes:
+    """The report's metrics and the process's own, in Prometheus' text format."""
     registry = CollectorRegistry(auto_describe=False)
     registry.register(_Snapshot(metrics(report)))
     ProcessCollector(registry=registry)
@@ -136,7 +141,8 @@ def _connections(report: Report) -> Iterator[Metric]:
             family.add_metric([state, transport, "yes"], kinds[state, transport, True])
             family.add_metric([state, transport, ""], kinds[state, transport, False])
     yield family
-    ephemeral = ephemeral_hosts(report)  # they are expected to vanish, which must raise no alert
+    # Ephemeral hosts are expected to vanish, so a failed connection to one must not raise an alert.
+    ephemeral = ephemeral_hosts(report)
     links = [link for link in connections if link.state == "established" or link.peer not in ephemeral]
     yield from _each_connection(report, list(_by_peer(links).values()))
 
@@ -147,7 +153,7 @@ def _unreachable_hosts(report: Report) -> set[str]:
 
 
 def _by_peer(found: Iterable[ConnectionReport]) -> dict[str, ConnectionReport]:
-    """The best connection to each known peer, because Prometheus rejects two samples for one peer."""
+    """The best connection to each known peer. Prometheus would reject two samples with the same labels."""
     worst_first = sorted(found, key=lambda link: (link.state == "established", link.state == "pending"))
     return {link.peer: link for link in worst_first if link.peer}
 
@@ -157,6 +163,7 @@ def _each_connection(report: Report, links: list[ConnectionReport]) -> Iterator[
     labels = ["peer", "nickname", "carrier"]
 
     def family(name: str, text: str, values: Iterable[float | None]) -> GaugeMetricFamily:
+        """``values`` has one value for each of ``links``; None: no sample."""
         gauge = GaugeMetricFamily(name, text, labels=labels)
         for link, value in zip(links, values, strict=True):
             if value is not None:
@@ -168,7 +175,7 @@ def _each_connection(report: Report, links: list[ConnectionReport]) -> Iterator[
         "1 while packets reach the peer; 0 if the connection has failed or the host is unreachable.",
         [int(link.state == "established") for link in links],
     )
-    # A host that had connected inbound may leave no failed connection behind.
+    # Unreachable hosts need a 0 too. If such a host had dialled this host, no failed connection may be left.
     for peer in sorted(_unreachable_hosts(report) - {link.peer for link in links}):
         established.add_metric([peer, known.get(peer, ""), ""], 0)
     yield established
@@ -269,7 +276,10 @@ def _denied(report: Report) -> Metric:
 def _traffic(
     what: str, labels: list[str], counted: Sequence[tuple[list[str], Traffic]], text: str
 ) -> Iterator[Metric]:
-    """Four counters. ``counted`` has the label values and the traffic."""
+    """The four counters of sent and received packets and bytes, such as ``tulle_{what}_sent_bytes``.
+
+    ``counted`` has, for each sample, the values of ``labels`` and the traffic. ``text`` ends the help text.
+    """
     for unit in ("packets", "bytes"):
         for direction in ("sent", "received"):
             family = CounterMetricFamily(

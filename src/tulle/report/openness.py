@@ -1,12 +1,16 @@
-"""The line in ``status`` that says that a cluster is unauthenticated. Monitoring treats it as no problem."""
+"""The line with which ``tulle status`` warns that the cluster is unauthenticated.
+
+The line is not in the report's list of problems, so it raises no alert in monitoring.
+"""
 
 from tulle.report.schema import Report
 
 
 def openness(report: Report) -> str:
-    """One line with the command that encrypts the cluster; "" if it is encrypted.
+    """The warning, with the command that encrypts the cluster; "" if the cluster is encrypted.
 
-    A host without a public address gets it too: behind a cloud's 1:1 NAT, the internet reaches such a host.
+    A host without a public address is warned too, because the internet may reach it through a cloud's 1:1
+    NAT.
     """
     router = report.router
     if router.encryption:

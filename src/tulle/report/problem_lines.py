@@ -7,11 +7,17 @@ from tulle.report.schema import ClusterProblem, ProblemReport, Report, label
 from tulle.text import some_of
 
 MAX_HOSTS_PER_CODE = 5
-"""The other hosts whose problems with one code are printed in full. A large cluster could fill many pages."""
+"""For each code, the problems of at most this many other hosts are printed, and the rest are summarized.
+
+Otherwise a large cluster could fill many pages.
+"""
 
 
 def problem_lines(report: Report) -> list[str]:
-    """A line for each problem. If the report has the problems of other hosts, each begins with its hosts."""
+    """A line for each problem, with consequences indented under their cause.
+
+    If the report includes other hosts' problems, each line begins with the hosts that report the problem.
+    """
     if report.cluster is None or len(report.hosts) <= 1:
         return list(_tree(report.problems, [problem.text for problem in report.problems]))
     problems, me, names = report.cluster.problems, report.router.name, _host_names(report)
@@ -39,7 +45,7 @@ def problem_lines(report: Report) -> list[str]:
 
 
 def no_response_line(report: Report) -> str:
-    """The line of the summary about the hosts whose problems are unknown; "" if there are none."""
+    """The summary's line about hosts that did not respond when asked for their problems; "" if all did."""
     if report.cluster is None or not report.cluster.no_response:
         return ""
     names, silent = _host_names(report), report.cluster.no_response
@@ -59,7 +65,10 @@ def _host_names(report: Report) -> dict[str, str]:
 
 
 def _beyond_limit(problems: Sequence[ClusterProblem], me: str) -> set[int]:
-    """The indexes of the problems that ``MAX_HOSTS_PER_CODE`` omits. A cause is always printed."""
+    """The indexes of the problems that are omitted because of ``MAX_HOSTS_PER_CODE``.
+
+    The problems of this host (``me``) and the causes of other problems are never omitted.
+    """
     causes = {problem.cause for problem in problems}
     printed_hosts: dict[str, set[str]] = {}  # by code
     omitted = set()
@@ -75,9 +84,10 @@ def _beyond_limit(problems: Sequence[ClusterProblem], me: str) -> set[int]:
 
 
 def _tree(problems: Sequence[ProblemReport], texts: Sequence[str], cause: int | None = None) -> Iterator[str]:
-    """The problems whose ``cause`` is this index, or None, each followed by its indented consequences.
+    """The lines of the problems that follow from the problem at index ``cause``; None: from no other problem.
 
-    ``texts``: what to print for each problem; "": nothing.
+    Each line is followed by its own consequences, indented. ``texts`` has the text for each problem; "" omits
+    it.
     """
     causes = {problem.cause for problem in problems}
     for index, problem in enumerate(problems):

@@ -13,7 +13,7 @@ _CAUSES = {str(code): list(map(str, causes)) for code, causes in CAUSES.items()}
 
 
 def problem_report(problem: Problem) -> ProblemReport:
-    """The problem as the API and other hosts get it, with control characters escaped."""
+    """Convert a problem to the form that the API and other hosts get, with control characters escaped."""
     return ProblemReport(
         code=str(problem.code),
         severity=problem.code.severity.value,
@@ -26,20 +26,23 @@ def problem_report(problem: Problem) -> ProblemReport:
 
 
 def with_all_problems(report: Report) -> Report:
-    """Add the derived problems to a report that has only the problems from the daemon's components.
+    """Complete the report's list of problems.
 
-    *Derived* problems are those that ``find_problems`` reads from the report's other fields. Each problem
-    also gets the index of its cause. ``warnings`` has only the texts of the components' problems.
+    The given report has only the problems that the daemon's components have reported. Their texts become
+    ``warnings``. This function adds the problems that ``find_problems`` derives from the report's other
+    fields, and gives each problem the index of its cause.
     """
     problems = [*report.problems, *map(problem_report, find_problems(without_ephemeral_hosts(report)))]
-    folded = [structs.replace(problem, cause=_cause(problem, problems)) for problem in problems]
-    return structs.replace(report, problems=folded, warnings=[problem.text for problem in report.problems])
+    with_causes = [structs.replace(problem, cause=_cause(problem, problems)) for problem in problems]
+    warnings = [problem.text for problem in report.problems]
+    return structs.replace(report, problems=with_causes, warnings=warnings)
 
 
 def _cause(problem: ProblemReport, problems: list[ProblemReport]) -> int | None:
     """The index of the problem that most likely causes this problem; None if there is none.
 
-    A problem about certain hosts has a cause only if the candidates together cover all those hosts.
+    The candidates are the problems with a code that ``CAUSES`` lists for this problem's code. If this problem
+    is about certain hosts, it has a cause only if each of these hosts appears in some candidate.
     """
     hosts = set(problem.hosts)
     candidates = [

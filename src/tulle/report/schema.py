@@ -1,7 +1,10 @@
 """The schema of the daemon's status report: the public JSON document behind ``tulle report``.
 
-It has the keys of Weave Net's report, so that existing tools work. tulle adds keys of its own.
-The status tables, the metrics and templates read only the report, so it has everything that they show.
+``Report``, near the end, is the root. It has the keys of Weave Net's report, so that existing tools work, and
+further keys of tulle's own. The status tables, the metrics and templates read only the report, so it has
+everything that they show.
+
+As in Weave Net, a host's ``name`` is its peer ID, and ``nick_name`` its host name.
 """
 
 from itertools import takewhile
@@ -12,7 +15,7 @@ from msgspec import field
 
 
 class _Shape(msgspec.Struct, frozen=True, kw_only=True, rename="pascal"):
-    """JSON objects with keys like ``NickName``. Empty lists are ``[]``, never null."""
+    """The base class for JSON objects with keys like ``NickName``. Empty lists are ``[]``, never null."""
 
 
 class VersionCheck(_Shape, frozen=True, kw_only=True):
@@ -32,17 +35,14 @@ class PeerConnection(_Shape, frozen=True, kw_only=True):
 
 
 class PeerReport(_Shape, frozen=True, kw_only=True):
-    """A peer. ``short_id`` None: it has none yet, or is an old version of Weave Net.
-
-    ``version`` counts its changes. ``tulle_version`` is the version of its daemon, "" if unknown.
-    """
+    """A peer in the topology."""
 
     name: str
     nick_name: str
     uid: int = field(name="UID")
-    short_id: int | None = field(name="ShortID", default=None)
-    version: int
-    tulle_version: str = ""
+    short_id: int | None = field(name="ShortID", default=None)  # None: not chosen yet, or an old Weave Net
+    version: int  # of the peer's description in the topology, which counts its changes
+    tulle_version: str = ""  # the release of its daemon; "" if unknown
     connections: list[PeerConnection]
 
 
@@ -61,10 +61,10 @@ class BroadcastRoute(_Shape, frozen=True, kw_only=True):
 
 
 class TransportAttempt(msgspec.Struct, frozen=True, kw_only=True):
-    """A transport of a connection, in order of preference.
+    """The state of one transport for one connection.
 
-    ``state`` is "in use", "standby", "probing", "failed", or "unusable" if this connection can never use it.
-    ``reason``: why it is not in use.
+    ``state`` is "in use", "standby", "probing", "failed", or "unusable" if this connection can never use the
+    transport. ``reason``: why the transport is not in use.
     """
 
     name: str
@@ -73,26 +73,22 @@ class TransportAttempt(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class ConnectionAttrs(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """Details of an established connection. ``name`` is the transport in use, ``mtu`` the containers' MTU.
+    """How frames travel over an established connection or a direct path."""
 
-    Also ``path_mtu`` (of the underlay, if known), ``rtt`` in milliseconds, ``loss`` (share of lost
-    packets, 0 to 1), ``reason`` (why no better transport is in use) and ``transports``.
-    """
-
-    name: str = ""
-    mtu: int | None = None
+    name: str = ""  # of the transport in use
+    mtu: int | None = None  # the largest container packet that passes unfragmented
     encrypted: bool = False
-    path_mtu: int | None = None
-    rtt: float | None = None
-    loss: float | None = None
-    reason: str = ""
-    transports: list[TransportAttempt] = field(default_factory=list, name="carriers")
+    path_mtu: int | None = None  # the underlay's MTU, if known
+    rtt: float | None = None  # in milliseconds
+    loss: float | None = None  # the fraction of lost packets, 0 to 1
+    reason: str = ""  # why no better transport is in use
+    transports: list[TransportAttempt] = field(default_factory=list, name="carriers")  # the best first
     fast_path: bool | None = None
     """Whether tunnel packets skip the host's IP stack; None for a transport in user space."""
     fast_path_reason: str = ""
-    """Why they do not."""
+    """Why ``fast_path`` is false."""
     endpoint: str = ""
-    """Where WireGuard sends the packets, if that is another IP address than the connection has."""
+    """Where WireGuard sends the packets, if that IP address differs from the connection's."""
 
     @property
     def degraded(self) -> bool:
@@ -113,27 +109,20 @@ class Traffic(_Shape, frozen=True, kw_only=True):
 
 
 class ConnectionReport(_Shape, frozen=True, kw_only=True):
-    """A connection of this host, or a target without one.
-
-    ``state`` is one of CONNECTION_STATES. ``info`` is text: for a connection the transport and the peer (see
-    ``established_info``), for a target the reason and the time of the next attempt. ``peer`` is the
-    other peer's ID, for a target the last peer that responded there; "" if unknown.
-
-    For a target: ``reason`` is that part of ``info``, ``failure`` its kind (see DialFailure), or "" if
-    none is known. ``retry_in``: seconds to the next attempt. ``final``: there is no further attempt.
-    ``unneeded``: it only served to find the cluster, and no host is missing there.
-    """
+    """A connection of this host, or a target to which this host has no connection."""
 
     address: str
     outbound: bool
-    state: str
-    info: str
-    peer: str = ""
-    reason: str = ""
-    failure: str = ""
-    retry_in: int | None = None
-    final: bool = False
-    unneeded: bool = False
+    state: str  # one of ``CONNECTION_STATES``
+    info: str  # text for users: ``established_info``, or a target's ``reason`` and next attempt
+    peer: str = ""  # the other peer's ID; for a target, the last peer that responded there; "" if unknown
+    # Only for a target:
+    reason: str = ""  # why the last attempt failed
+    failure: str = ""  # the same as a ``DialFailure``; "" if none is known
+    retry_in: int | None = None  # seconds until the next attempt
+    final: bool = False  # there will be no further attempt
+    unneeded: bool = False  # the target only served to find the cluster, and no host is missing there
+    # Only for a connection:
     attrs: ConnectionAttrs = field(default_factory=ConnectionAttrs)
     traffic: Traffic | None = None
 
@@ -142,23 +131,18 @@ CONNECTION_STATES = ("established", "pending", "retrying", "failed", "connecting
 
 
 class DirectPathReport(_Shape, frozen=True, kw_only=True):
-    """The path to a peer without a connection.
-
-    ``state`` is one of DIRECT_PATH_STATES. If it is "direct", the sleeve sends frames to ``address`` (UDP),
-    and ``attrs`` and ``traffic`` are as for a connection. Otherwise the neighbour ``via`` forwards them,
-    ``reason`` says why, and ``sealed`` whether they are encrypted so that only the peer can read them.
-    ``retry_in``: seconds to the next attempt; None: the other peer decides.
-    """
+    """How frames reach a peer to which this host has no connection: over a direct path, or via a relay."""
 
     peer: str
     nick_name: str
-    state: str
-    address: str = ""
-    via: str = ""
-    sealed: bool = False
-    reason: str = ""
-    tries: int = 0
-    retry_in: float | None = None
+    state: str  # one of ``DIRECT_PATH_STATES``; in all but "direct", frames need a relay
+    address: str = ""  # the UDP address of the direct path
+    via: str = ""  # the neighbour that relays the frames
+    sealed: bool = False  # relayed frames are encrypted so that only the peer can read them
+    reason: str = ""  # why there is no direct path
+    tries: int = 0  # the attempts at NAT traversal so far
+    retry_in: float | None = None  # seconds until the next attempt; None: the other peer decides
+    # In the state "direct", these are as for a connection:
     attrs: ConnectionAttrs = field(default_factory=ConnectionAttrs)
     traffic: Traffic | None = None
 
@@ -187,29 +171,15 @@ class MulticastInterest(_Shape, frozen=True, kw_only=True):
 
 
 class UnreachableReport(_Shape, frozen=True, kw_only=True):
-    """A peer whose daemon or kernel was reached since this daemon started, and is not connected now.
-
-    ``last_reached`` is RFC 3339: the start of this daemon, if only the kernel was reached. ``forwarding``:
-    its kernel still transports the frames of its containers, so only its daemon is not running.
-    """
+    """A peer that is not connected now, but whose daemon or kernel was reached since this daemon started."""
 
     name: str
-    last_reached: str
-    forwarding: bool = False
+    last_reached: str  # RFC 3339; the start of this daemon, if only the peer's kernel was reached
+    forwarding: bool = False  # its kernel still forwards its containers' frames, so only its daemon is down
 
 
 class RouterReport(_Shape, frozen=True, kw_only=True):
-    """The report's section on the mesh and the data path. ``counters`` become metrics ``tulle_<key>_total``.
-
-    ``transport_changes``: how often a connection changed to each transport. ``data_path``:
-    "kernel" or "user space". ``data_path_reason``: the missing kernel features. ``host_key``: the
-    fingerprint of this host's key. ``unreachable``: known peers that cannot be reached now. ``awaited``:
-    the IDs of the unreachable peers that may only be restarting. ``refused``: machines that
-    tried to connect recently and cannot join: address and reason. ``open_at``: a public address of this
-    host, if the cluster is unauthenticated. ``idle_peers``: the IDs of the reachable peers that get a
-    connection when there is traffic. ``overload_delay``: the seconds by which a lack of CPU time delays
-    gossip. ``macs`` has rows only in ``GET /report``.
-    """
+    """The report's section on the mesh and the data path. Weave Net calls its daemon the router."""
 
     protocol: str = "weave"
     protocol_min_version: int = 2
@@ -225,49 +195,53 @@ class RouterReport(_Shape, frozen=True, kw_only=True):
     connections: list[ConnectionReport] = field(default_factory=list)
     direct_paths: list[DirectPathReport] = field(default_factory=list, name="Shortcuts")
     idle_peers: list[str] = field(default_factory=list)
-    overload_delay: float = 0.0
-    termination_count: int = 0
+    """The IDs of the reachable peers that get a connection only when there is traffic."""
+    overload_delay: float = 0.0  # the seconds by which a lack of CPU time delays gossip
+    termination_count: int = 0  # the connections of this host that have ended
     targets: list[str] = field(default_factory=list)
     overlay_diagnostics: dict[str, Any] = field(default_factory=dict)
     trusted_subnets: list[str] = field(default_factory=list)
     interface: str = ""
-    data_path: str = "kernel"
-    data_path_reason: str = ""
-    host_key: str = ""
-    macs: list[MacReport] = field(name="MACs", default_factory=list)
+    data_path: str = "kernel"  # or "user space"
+    data_path_reason: str = ""  # the missing kernel features
+    host_key: str = ""  # the fingerprint of this host's key
+    macs: list[MacReport] = field(name="MACs", default_factory=list)  # has rows only in ``GET /report``
     mac_count: int = field(name="MACCount", default=0)
     transport_changes: dict[str, int] = field(default_factory=dict, name="CarrierChanges")
-    counters: dict[str, int] = field(default_factory=dict)
+    """How often a connection has changed to each transport."""
+    counters: dict[str, int] = field(default_factory=dict)  # these become the metrics ``tulle_<key>_total``
     multicast_interests: list[MulticastInterest] = field(default_factory=list)
     unreachable: list[UnreachableReport] = field(default_factory=list)
     awaited: list[str] = field(default_factory=list)
+    """The IDs of the unreachable peers that may only be restarting."""
     refused: list[str] = field(default_factory=list)
-    open_at: str = ""
+    """The machines that have tried to connect recently and cannot join, each with its address and the reason.
+    """
+    open_at: str = ""  # a public address of this host, if the cluster is unauthenticated
 
 
 class PaxosReport(_Shape, frozen=True, kw_only=True):
-    """The Paxos election of the IPAM bootstrap. None before it starts, and after it."""
+    """The Paxos election of the IPAM bootstrap. The report has it only while the election is running."""
 
-    elector: bool
-    known_nodes: int
-    quorum: int
+    elector: bool  # this host votes; otherwise it is an observer
+    known_nodes: int  # the voting hosts that are known so far
+    quorum: int  # the voting hosts that the election needs
 
 
 class IpamEntry(_Shape, frozen=True, kw_only=True):
-    """A range of one peer: ``size`` addresses from ``token``. ``free``: as last reported by the
-    peer."""
+    """An entry of the ring: ``peer`` owns ``size`` addresses, beginning with the address ``token``."""
 
     token: str
     size: int
     peer: str
     nickname: str
-    is_known_peer: bool
+    is_known_peer: bool  # the owner is this host, or is reachable
     version: int
-    free: int | None = None
+    free: int | None = None  # the free addresses, as last reported by the owner
 
 
 class PendingClaim(_Shape, frozen=True, kw_only=True):
-    """A requested address whose owner has not responded yet."""
+    """A request for a specific address, whose owner has not responded yet."""
 
     ident: str
     cidr: str = field(name="CIDR")
@@ -283,27 +257,24 @@ class AddressConflict(_Shape, frozen=True, kw_only=True):
 
 
 class IpamReport(_Shape, frozen=True, kw_only=True):
-    """Addresses. ``active_ips`` counts the addresses in use on this host.
-
-    ``incompatible``: for each host that was rejected recently because of its address range, a line that
-    says what to do. ``leaving``: this host is leaving the cluster and allocates no addresses.
-    """
+    """The report's section on address allocation."""
 
     paxos: PaxosReport | None = None
     range: str
     range_num_ips: int = field(name="RangeNumIPs")
-    active_ips: int = field(name="ActiveIPs", default=0)
+    active_ips: int = field(name="ActiveIPs", default=0)  # the addresses in use on this host
     default_subnet: str
     entries: list[IpamEntry] = field(default_factory=list)
     pending_claims: list[PendingClaim] = field(default_factory=list)
-    pending_allocates: list[str] = field(default_factory=list)
+    pending_allocates: list[str] = field(default_factory=list)  # the idents that wait for any free address
     conflicts: list[AddressConflict] = field(default_factory=list)
     incompatible: list[str] = field(default_factory=list)
-    leaving: bool = False
+    """For each host that was rejected recently because of its address range, a line that says what to do."""
+    leaving: bool = False  # this host is leaving the cluster, and allocates no addresses
 
 
 class DnsEntry(_Shape, frozen=True, kw_only=True):
-    """A DNS record. ``tombstone`` is the Unix time of its removal; 0: it is valid."""
+    """A DNS record of the host ``origin``. ``tombstone`` is the Unix time of its removal; 0: it is valid."""
 
     hostname: str
     origin: str
@@ -314,47 +285,37 @@ class DnsEntry(_Shape, frozen=True, kw_only=True):
 
 
 class DnsReport(_Shape, frozen=True, kw_only=True):
-    """DNS. ``domain`` ends with a dot, ``address`` is ``ip:port``, ``ttl`` is in seconds.
+    """The report's section on DNS."""
 
-    ``upstream_reason``: why the DNS servers do not come from ``--resolv-conf``. ``on_this_host``:
-    how processes on the host resolve container names, or how to enable that. ``failed_hosts`` and
-    ``drained_hosts``: the peer IDs whose entries are avoided.
-    """
-
-    domain: str
-    on_this_host: str = ""
-    upstream: list[str] = field(default_factory=list)
-    upstream_reason: str = ""
-    address: str
-    ttl: int = field(name="TTL")
+    domain: str  # ends with a dot
+    on_this_host: str = ""  # how processes on the host resolve container names, or how to enable that
+    upstream: list[str] = field(default_factory=list)  # the DNS servers for other domains
+    upstream_reason: str = ""  # why these servers do not come from ``--resolv-conf``
+    address: str  # ``ip:port``
+    ttl: int = field(name="TTL")  # in seconds
     entries: list[DnsEntry] = field(default_factory=list)
+    # The peer IDs of the hosts whose entries DNS answers avoid:
     failed_hosts: list[str] = field(default_factory=list)
     drained_hosts: list[str] = field(default_factory=list)
 
 
 class ContainerReport(_Shape, frozen=True, kw_only=True):
-    """A container that is attached here. The host itself is the container ``weave:expose``.
+    """A container on one network of this host. The host itself is the container ``weave:expose``."""
 
-    ``name`` and ``image`` come from its engine, and are "" without an engine; CNI and Podman do not report
-    the image. ``container`` is the id in Docker. For other engines it identifies the network namespace, and
-    ``engine_id`` is the id in the engine. ``allow``: its allow rules; None: it accepts all traffic.
-    ``refused``: the packets that these rules dropped. ``without_masquerade``: the host's addresses that were
-    exposed with that option. ``not_ready``: a ``Reason``; "" if it is ready.
-    """
-
-    container: str
-    engine_id: str = field(name="EngineID", default="")
-    name: str = ""
-    image: str = ""
+    container: str  # Docker's container id; with other engines, it identifies the network namespace
+    engine_id: str = field(name="EngineID", default="")  # its id in Podman or a CNI runtime
+    name: str = ""  # in its engine; "" without an engine
+    image: str = ""  # "" without an engine, and with CNI and Podman, which do not report it
     mac: str = field(name="MAC", default="")
     interface: str = ""
     addresses: list[str] = field(default_factory=list)
     ipv6_addresses: list[str] = field(name="IPv6Addresses", default_factory=list)
-    names: list[str] = field(default_factory=list)
-    allow: list[str] | None = None
-    refused: int = 0
+    names: list[str] = field(default_factory=list)  # its DNS names
+    allow: list[str] | None = None  # its allow rules; None: it accepts all traffic
+    refused: int = 0  # the packets that these rules have dropped
     without_masquerade: list[str] = field(default_factory=list)
-    not_ready: str = ""
+    """Only for the host itself: its addresses that were exposed without masquerading."""
+    not_ready: str = ""  # a ``names.readiness.Reason``; "" if the container is ready
 
 
 class NetworkTotals(Traffic, frozen=True, kw_only=True):
@@ -379,58 +340,49 @@ class ContainerTotals(NetworkTotals, frozen=True, kw_only=True):
 
 
 class DockerReport(_Shape, frozen=True, kw_only=True):
-    """The Docker engine, and the network driver and API proxy of this daemon for it.
+    """The state of the Docker engine, and of this daemon's network driver and API proxy for it."""
 
-    ``engine`` is "connected" or the reason why not; the others are "running", "turned off" or the reason.
-    """
-
-    engine: str
-    driver: str
-    proxy: str
+    engine: str  # "connected", or the reason why not
+    driver: str  # "running", "starting", "turned off" or "failed: REASON"
+    proxy: str  # like ``driver``
 
 
 class MemberReport(_Shape, frozen=True, kw_only=True):
-    """A host with a key. ``key`` is its fingerprint, ``state`` is "member", "revoked" or one of these:
+    """A host with a host key. ``state`` is "member", "revoked" or one of these:
 
-    "outdated": it has not received the latest password or revocation. "excluded": it was admitted elsewhere
-    while a host was revoked, and has to be admitted again. "ephemeral": it has a lease. "removing": an
-    ephemeral host that has left, or whose lease has ended.
-
-    ``admitted_by`` is the host name or peer ID of the host that admitted it; "" for the first host.
-    ``admitted_at`` (RFC 3339): when, if that is known. ``invited``: with a join token, not the password.
+    - "outdated": it has not received the latest password or revocation.
+    - "excluded": it was admitted elsewhere while a host was being revoked, and has to be admitted again.
+    - "ephemeral": it has a lease.
+    - "removing": it is an ephemeral host that has left, or whose lease has ended.
     """
 
     name: str
     nick_name: str
-    key: str
+    key: str  # the fingerprint of its host key
     state: str
-    admitted_by: str = ""
-    admitted_at: str = ""
-    invited: bool = False
+    admitted_by: str = ""  # the host name or peer ID of the host that admitted it; "" for the first host
+    admitted_at: str = ""  # RFC 3339; "" if unknown
+    invited: bool = False  # it joined with a join token, not with the password
 
 
 class HostReport(_Shape, frozen=True, kw_only=True):
-    """A row of the table of hosts. ``name`` is the peer ID, and ``key`` the fingerprint.
-
-    ``role`` is "permanent", "ephemeral", "keyless" or "expelled". ``state`` says whether frames reach the
-    host: "connecting", "up", "suspect", "no daemon", "hung", "failed" or "left". ``connected``: gossip
-    reaches it. ``services``: if it is not connected, the Compose services that ran there, as "db of shop".
-    """
+    """A host of the cluster, as ``tulle host ls`` lists it."""
 
     name: str
     nick_name: str
-    role: str
+    role: str  # "permanent", "ephemeral", "keyless" or "expelled"
     state: str
-    connected: bool
+    """Whether frames reach it: "connecting", "up", "suspect", "no daemon", "hung", "failed" or "left"."""
+    connected: bool  # gossip reaches it
     drained: bool = False
     version: str = ""
     address: str = ""
-    key: str = ""
-    services: list[str] = []
+    key: str = ""  # the fingerprint of its host key
+    services: list[str] = []  # if it is not connected: the Compose services that ran there, as "db of shop"
 
 
 MAX_COUNTED = 100
-"""The containers in ``Report.container_traffic``. This limits the number of metrics."""
+"""The maximum number of containers in ``Report.container_traffic``. This limits the number of metrics."""
 
 
 class UnappliedReport(_Shape, frozen=True, kw_only=True):
@@ -442,25 +394,26 @@ class UnappliedReport(_Shape, frozen=True, kw_only=True):
 
 
 class ProblemReport(_Shape, frozen=True, kw_only=True):
-    """A ``Problem``. ``text``: its line in ``status``. ``cause``: the index of the problem from which it
-    follows. ``code`` and ``severity`` are strings, because a newer daemon may have more of them.
+    """A ``Problem`` as the API serves it. Hosts exchange these too, so a new field needs a default.
 
-    Hosts send these to each other, so a new field needs a default value.
+    ``code`` and ``severity`` are strings instead of enums, because a newer daemon may have more values.
     """
 
     code: str
     severity: str
-    text: str
+    text: str  # its line in ``status``
     facts: str
     remedy: str
     hosts: list[str] = field(default_factory=list)
     topic: str = ""
-    cause: int | None = None
+    cause: int | None = None  # the index, in the same list, of the problem from which it follows
 
 
 class ClusterProblem(ProblemReport, frozen=True, kw_only=True):
-    """A problem of any host. ``reported_by``: the peer IDs of the hosts that have it; the text is from the
-    first of them. ``cause`` is an index in the cluster's list.
+    """A problem in the merged list of all hosts.
+
+    ``reported_by``: the peer IDs of the hosts that have the problem. The text is from the first of these
+    hosts.
     """
 
     reported_by: list[str]
@@ -543,12 +496,13 @@ def label(name: str, nick_name: str) -> str:
 
 
 def established_info(transport: str, name: str, nick_name: str, encrypted: bool | None) -> str:
-    """The ``info`` of a connection: ``encrypted   fastdp 02:00:00:00:00:02(h2)``.
+    """The ``info`` of a connection, such as ``encrypted   fastdp 02:00:00:00:00:02(h2)``.
 
-    ``encrypted``: whether frames are; None: there is no password, and this is not mentioned.
+    ``encrypted``: whether frames are encrypted. It is None in an unauthenticated cluster, where the word is
+    left out.
     """
-    shield = {None: "", True: "encrypted   ", False: "unencrypted "}[encrypted]
-    return f"{shield}{transport} {label(name, nick_name)}".strip()
+    prefix = {None: "", True: "encrypted   ", False: "unencrypted "}[encrypted]
+    return f"{prefix}{transport} {label(name, nick_name)}".strip()
 
 
 def to_json(report: Report) -> bytes:

@@ -6,7 +6,7 @@ from tulle.report.schema import Report
 
 
 class Share(NamedTuple):
-    """The number of addresses that a peer owns."""
+    """The number of addresses that a peer owns. ``peer`` is its peer ID, and ``nickname`` its host name."""
 
     peer: str
     nickname: str
@@ -15,7 +15,7 @@ class Share(NamedTuple):
 
 
 def shares(report: Report) -> list[Share]:
-    """The shares of all owners, first this host, then sorted by name. Empty before the IPAM bootstrap."""
+    """The share of each owner: first this host, then sorted by peer ID. Empty before the IPAM bootstrap."""
     by_peer: dict[str, Share] = {}
     for entry in report.ipam.entries if report.ipam else ():
         before = by_peer.get(entry.peer)

@@ -1,4 +1,7 @@
-"""Formats the report as text: the summary of ``status``, and its tables. The layout follows Weave Net."""
+"""Formats the status report as text: the output of ``tulle status`` and ``tulle status NAME``.
+
+The layout follows Weave Net, whose "services" are parts of the daemon, such as IPAM and DNS.
+"""
 
 from collections import Counter
 from collections.abc import Iterable, Sequence
@@ -31,8 +34,8 @@ from tulle.report.schema import (
 from tulle.report.shares import shares
 
 _MAX_SHOWN = 10
-"""Maximum number of containers that the summary lists."""
-_MIN_SHARE = 0.0001  # smaller shares are shown as 0%
+"""The maximum number of containers that the section "containers" lists."""
+_MIN_SHARE = 0.0001  # ``percentage`` shows smaller fractions as 0%
 
 
 def status(report: Report) -> str:
@@ -57,7 +60,7 @@ def _overview(report: Report, is_healthy: bool) -> str:
     """How many hosts and containers there are, in one line."""
     connected = {host.name for host in report.hosts if host.connected}
     owners = {share.peer for share in shares(report)}
-    known = connected | {  # absent hosts count if they are members, or own addresses
+    known = connected | {  # an absent host is counted if it is a permanent member, or keyless with addresses
         host.name
         for host in report.hosts
         if host.role == "permanent" or (host.role == "keyless" and host.name in owners)
@@ -74,7 +77,10 @@ def _overview(report: Report, is_healthy: bool) -> str:
 
 
 def sections(report: Report, as_weave_net: bool = False) -> str:
-    """The details. ``as_weave_net``: with Weave Net's name and protocol for the connections between hosts."""
+    """The details, in a section for each service.
+
+    ``as_weave_net``: call the mesh "router" and show its protocol, as Weave Net does.
+    """
     router = report.router
     versions = "..".join(map(str, sorted({router.protocol_min_version, router.protocol_max_version})))
     heading = [("Service", "router"), ("Protocol", f"{router.protocol} {versions}")]
@@ -161,6 +167,7 @@ def _mesh_rows(report: Report) -> list[tuple[str, str]]:
 
 
 def _data_path(router: RouterReport) -> str:
+    """The row "DataPath": where frames are forwarded, and to how many hosts the slower sleeve is in use."""
     reason = f": {router.data_path_reason}" if router.data_path_reason else ""
     if router.data_path != "kernel":
         return f"{router.data_path} (slower){reason}"
@@ -186,7 +193,7 @@ def targets(report: Report) -> str:
 
 
 DIRECT_PATH = "~>"
-"""Marks direct paths, in the column with the direction of connections."""
+"""Marks a direct path in the column in which a connection has ``->`` or ``<-``."""
 
 
 def connections(report: Report) -> str:
@@ -209,6 +216,7 @@ def _connection(connection: ConnectionReport) -> str:
 
 
 def _direct_path(direct_path: DirectPathReport, report: Report) -> str:
+    """The row of a peer without a connection: its direct path, or else the relay and the reason."""
     begin = f"{DIRECT_PATH} {direct_path.address or '-':<21} {direct_path.state:<11}"
     encrypted = direct_path.attrs.encrypted if report.router.encryption else None
     info = established_info(direct_path.attrs.name, direct_path.peer, direct_path.nick_name, encrypted)
@@ -223,6 +231,7 @@ def _direct_path(direct_path: DirectPathReport, report: Report) -> str:
 
 
 def _measures(attrs: ConnectionAttrs, traffic: Traffic | None) -> list[str]:
+    """The words such as ``mtu=1376`` and ``rtt=0.3ms`` in a connection's row, for the known values."""
     words = [f"endpoint={attrs.endpoint}"] if attrs.endpoint else []
     if attrs.mtu is not None:
         words.append(f"mtu={attrs.mtu}")
@@ -240,12 +249,12 @@ def _measures(attrs: ConnectionAttrs, traffic: Traffic | None) -> list[str]:
 
 
 def percentage(share: float) -> str:
-    """A share with two significant digits: ``0%``, ``0.13%``, ``12%``."""
+    """A fraction from 0 to 1 as a percentage with two significant digits: ``0%``, ``0.13%``, ``12%``."""
     return f"{_rounded(share * 100, 2)}%" if share >= _MIN_SHARE else "0%"
 
 
 def _rounded(value: float, digits: int) -> str:
-    """A number with so many significant digits, never in the form 1e+03."""
+    """A number with ``digits`` significant digits, never in the form 1e+03."""
     return f"{float(f'{value:.{digits}g}'):g}"
 
 
@@ -260,7 +269,7 @@ def size(count: int) -> str:
 
 
 def peers(report: Report) -> str:
-    """All peers with version and connections. This host is first, also with its direct paths."""
+    """All peers with their versions and connections. This host is first, and also has its direct paths."""
     router = report.router
     ordered = sorted(router.peers, key=lambda peer: (peer.name != router.name, peer.name))
     direct = [direct_path for direct_path in router.direct_paths if direct_path.state == "direct"]
@@ -303,7 +312,7 @@ def dns(report: Report) -> str:
 
 
 def ipam(report: Report) -> str:
-    """The share of each peer in the address range, first this host; then waiting requests and conflicts."""
+    """Each peer's share of the address range, this host first; then waiting requests and conflicts."""
     allocation = report.ipam
     if allocation is None:
         return "address allocation is turned off (launched with an empty --ipalloc-range)\n"
@@ -330,7 +339,7 @@ def _share_line(report: Report, peer: str, nickname: str, addresses: int, reacha
 
 
 def groups(report: Report) -> str:
-    """Multicast groups with their peers, then the peers that receive all groups."""
+    """Multicast groups with the peers that have members, then the peers that receive all groups."""
     router = report.router
     labels = {peer.name: label(peer.name, peer.nick_name) for peer in router.peers}
     listening: dict[str, list[str]] = {}
@@ -357,6 +366,7 @@ def members(report: Report) -> str:
 
 
 def _origin(member: MemberReport) -> str:
+    """How, by whom and when a member was admitted."""
     if not member.admitted_by:
         return "first host"
     how = "invited by" if member.invited else "password, by"
@@ -397,6 +407,7 @@ def _section(rows: Sequence[tuple[str, str]]) -> str:
 
 
 def _counts(counter: Counter[str], order: Sequence[str]) -> str:
+    """Such as "2 established, 1 pending": the keys in ``order`` first, and no keys with a count of 0."""
     keys = [*order, *sorted(counter.keys() - set(order))]
     return ", ".join(f"{counter[key]} {key}" for key in keys if counter[key])
 

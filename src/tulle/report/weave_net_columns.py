@@ -1,5 +1,7 @@
-"""Weave Net's table columns, for the ``weave`` command: extra columns would break scripts that parse its
-lines."""
+"""The status tables with only Weave Net's columns, for the ``weave`` command.
+
+tulle's additional columns would break scripts that parse Weave Net's output.
+"""
 
 from collections.abc import Callable, Iterable
 
@@ -10,7 +12,7 @@ from tulle.report import tables as status_tables
 from tulle.report.schema import ConnectionAttrs, ConnectionReport, ContainerReport, PeerReport, Report
 
 NAME = "weave"
-"""The value of the parameter ``columns`` in requests for these tables."""
+"""A request for these tables has the query ``columns=weave``."""
 
 
 def summary(report: Report) -> str:
@@ -19,7 +21,7 @@ def summary(report: Report) -> str:
 
 
 def table(view: Callable[[Report], str], report: Report) -> str:
-    """The table that ``view`` renders, after the fields that Weave Net lacks are removed from the report."""
+    """Render one of ``tables.TABLES`` (``view``) from a report without the fields that Weave Net lacks."""
     router = report.router
     reduced = replace(
         router,

@@ -3,6 +3,8 @@
 It has fields, variables, ``range``, ``if``, ``with``, ``else``, pipelines, trim marks, comments, and the
 functions in ``functions.py``. It has no user-defined templates, loop control or methods. CPU time and output
 are limited, because templates come from users.
+
+``lexer`` splits a template into tokens, ``parser`` builds the tree of ``nodes``, and ``render`` executes it.
 """
 
 from typing import Any

@@ -66,7 +66,7 @@ def _json(value: Any) -> str:
 
 
 def _print(*values: Any) -> str:
-    """Like Go, with spaces between operands if neither is a string."""
+    """Go's ``print``: a space separates two operands only if neither is a string."""
     text = ""
     for position, value in enumerate(values):
         needs_space = position and not isinstance(value, str) and not isinstance(values[position - 1], str)
@@ -78,7 +78,7 @@ def _println(*values: Any) -> str:
     return " ".join(show(value, "<nil>") for value in values) + "\n"
 
 
-def _comparable(left: Any, other: Any) -> None:
+def _check_comparable(left: Any, other: Any) -> None:
     """Raise TemplateError unless the two values can be compared."""
     groups = [
         "number" if isinstance(value, (int, float)) and not isinstance(value, bool) else kind(value)
@@ -91,10 +91,11 @@ def _comparable(left: Any, other: Any) -> None:
 
 
 def _eq(first: Any, *others: Any) -> bool:
+    """Go's ``eq``: whether the first value equals any of the others."""
     if not others:
         raise TemplateError("eq takes two values or more")
     for other in others:
-        _comparable(first, other)
+        _check_comparable(first, other)
     return first in others
 
 
@@ -104,7 +105,7 @@ def _ne(left: Any, other: Any) -> bool:
 
 def _ordered(compare: Callable[[Any, Any], bool]) -> Callable[[Any, Any], bool]:
     def ordered(left: Any, other: Any) -> bool:
-        _comparable(left, other)
+        _check_comparable(left, other)
         if left is None or other is None or isinstance(left, bool):
             raise TemplateError(f"{kind(left)} and {kind(other)} have no order")
         return compare(left, other)

@@ -1,4 +1,8 @@
-"""Splits a Go template (``tulle report -f``) into text, actions and tokens."""
+"""Splits a Go template (``tulle report -f``) into plain text and actions, and each action into tokens.
+
+An *action* is what stands between ``{{`` and ``}}``. A *trim mark* is the ``-`` in ``{{- `` or `` -}}``,
+which removes the white space before or after the action.
+"""
 
 import re
 from collections.abc import Iterator
@@ -31,7 +35,7 @@ _TOKEN = re.compile(
 
 
 class Token(NamedTuple):
-    """``kind`` is a group of ``_TOKEN``. ``spaced``: there is white space before it."""
+    """A part of an action. ``kind`` is a group's name in ``_TOKEN``. ``spaced``: white space precedes it."""
 
     kind: str
     text: str
@@ -67,7 +71,10 @@ def lex(template: str) -> Iterator[Text | Action]:
 
 
 def _action(template: str, position: int, line: int) -> tuple[tuple[Token, ...], int, bool]:
-    """The tokens up to the closing braces, the position after them, and whether they trim the next text."""
+    """Read an action from ``position``, which is after its ``{{``.
+
+    Returns its tokens, the position after its ``}}``, and whether it ends with a trim mark.
+    """
     tokens: list[Token] = []
     spaced = False
     while True:

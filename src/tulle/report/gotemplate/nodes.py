@@ -10,7 +10,7 @@ class Literal(msgspec.Struct, frozen=True):
 
 
 class Variable(msgspec.Struct, frozen=True):
-    """``$name``. The empty name is the data of the template."""
+    """``$name``. The empty name is ``$``, the data that the template was called with."""
 
     name: str
 
@@ -38,9 +38,10 @@ class Command(msgspec.Struct, frozen=True):
 
 
 class Pipeline(msgspec.Struct, frozen=True):
-    """Commands that each pass their value to the next command. ``names`` are variables for the last value.
+    """``a | b | c``: each command's result becomes the last argument of the next command.
 
-    ``assign``: the variables exist already (``$x = ...`` instead of ``$x := ...``).
+    ``names``: the variables that get the final result, as in ``$x := a | b``. ``assign``: these variables
+    exist already (``=`` instead of ``:=``).
     """
 
     commands: tuple[Command, ...]
@@ -64,7 +65,7 @@ class Print(msgspec.Struct, frozen=True):
 
 
 class Block(msgspec.Struct, frozen=True):
-    """An ``if``, ``with`` or ``range``, according to ``kind``."""
+    """An ``if``, ``with`` or ``range``, according to ``kind``. ``otherwise`` has the nodes after ``else``."""
 
     kind: str
     pipeline: Pipeline

@@ -1,4 +1,8 @@
-"""Parses the tokens of a Go template (``tulle report -f``) into a syntax tree. An *action* is ``{{ }}``."""
+"""Parses a Go template (``tulle report -f``) into a syntax tree, by recursive descent.
+
+An *action* is what stands between ``{{`` and ``}}``. ``_Parser`` nests the actions into blocks, and
+``_PipelineParser`` parses the tokens inside one action.
+"""
 
 import ast
 import re
@@ -30,6 +34,7 @@ _CONSTANTS = {"true": True, "false": False, "nil": None}
 _GO_ESCAPES = re.compile(
     r"\\(?:[abfnrtv\\'\"]|x[0-9a-fA-F]{2}|[0-7]{3}|u[0-9a-fA-F]{4}|U[0-9a-fA-F]{8}|(.?))"
 )
+"""Matches each backslash escape in a string. Group 1 matches only if Go does not know the escape."""
 
 
 def parse(template: str) -> tuple[Node, ...]:
@@ -38,13 +43,11 @@ def parse(template: str) -> tuple[Node, ...]:
 
 
 class _Parser:
-    """Builds the block structure of a template (``if``, ``with``, ``range``) from its text and actions.
-    ``_variables`` are the variables that are defined at this point.
-    """
+    """Builds the block structure of a template (``if``, ``with``, ``range``) from its text and actions."""
 
     def __init__(self, template: str) -> None:
         self._pieces: Iterator[Text | Action] = lex(template)
-        self._variables = [""]  # "" is ``$``, which always exists
+        self._variables = [""]  # the variables in scope; "" is ``$``, which always exists
         self._depth = 0
 
     def template(self) -> tuple[Node, ...]:
@@ -54,7 +57,7 @@ class _Parser:
         return nodes
 
     def _nodes(self) -> tuple[tuple[Node, ...], Action | None]:
-        """The nodes up to the next ``end`` or ``else``, and that action; None: the end of the template."""
+        """Parse up to the next ``end`` or ``else``. Returns the nodes and that action, or None at the end."""
         nodes: list[Node] = []
         for piece in self._pieces:
             if isinstance(piece, Text):
@@ -75,6 +78,7 @@ class _Parser:
         return tuple(nodes), None
 
     def _block(self, kind: str, action: Action, header: tuple[Token, ...]) -> Block:
+        """Parse a block up to its ``end``. ``header``: the tokens after the keyword in the opening action."""
         self._depth += 1
         if self._depth > MAX_DEPTH:
             raise TemplateError("blocks are nested too deeply", action.line)
@@ -95,17 +99,21 @@ class _Parser:
         return Block(kind, pipeline, body, otherwise)
 
     def _otherwise(self, kind: str, action: Action) -> tuple[tuple[Node, ...], Action | None]:
-        """The nodes after ``else``, and the closing action, which ``else if`` shares with its ``if``."""
+        """Parse the part after ``else``. Returns its nodes and the closing action, like ``_nodes``.
+
+        ``else if`` and ``else with`` become a nested block, which shares its ``end`` with the outer block.
+        """
         rest = action.tokens[1:]
         if not rest:
             return self._nodes()
         if rest[0].text != kind or kind == "range":
             raise TemplateError(f"unexpected {rest[0].text!r} after else", action.line)
         nested = self._block(kind, action, rest[1:])
-        # A stand-in for the ``end`` that ``nested`` has consumed.
+        # ``nested`` has consumed the shared ``end``, so return a dummy action that closes the outer block.
         return (nested,), Action((rest[0],), action.line)
 
     def _whole_pipeline(self, action: Action, tokens: tuple[Token, ...], is_range: bool = False) -> Pipeline:
+        """Parse ``tokens`` as one pipeline, and bring the variables that it declares into scope."""
         reader = _PipelineParser(tokens, action.line, self._variables)
         pipeline = reader.declaration(is_range)
         reader.expect_end()
@@ -115,7 +123,7 @@ class _Parser:
 
 
 class _PipelineParser:
-    """Parses the tokens of one action. ``names``: the variables that are defined there."""
+    """Parses the tokens of one action. ``names``: the variables that are in scope there."""
 
     def __init__(self, tokens: tuple[Token, ...], line: int, names: list[str]) -> None:
         self._tokens = tokens
@@ -125,7 +133,7 @@ class _PipelineParser:
         self._depth = 0
 
     def declaration(self, is_range: bool) -> Pipeline:
-        """A pipeline that may set one variable, or two in a range."""
+        """Parse a pipeline that may begin by setting a variable. A ``range`` may set two."""
         # ``$i, $v := …`` has the shape ["$", ",", "$", ":="].
         shape = ["$" if token.kind == "variable" else token.text for token in self._tokens[:4]]
         if shape[:2] in (["$", ":="], ["$", "="]):
@@ -167,6 +175,7 @@ class _PipelineParser:
         return Command(tuple(words), self._line)
 
     def _operand(self) -> Operand:
+        """Parse a value and the fields that directly follow it, such as ``$peer.Name``."""
         base = self._base()
         path: list[str] = []
         while self._position < len(self._tokens):
@@ -211,7 +220,7 @@ class _PipelineParser:
         if token.kind == "number":
             return self._number(text)
         for escape in _GO_ESCAPES.finditer(text[1:-1]):
-            if escape[1] is not None:  # the group matches only what is no valid escape
+            if escape[1] is not None:
                 raise self._error(f"unknown escape {escape[0]!r} in {text}")
         try:
             value = ast.literal_eval(text)
@@ -237,6 +246,7 @@ class _PipelineParser:
         return name
 
     def _take(self, mark: str) -> bool:
+        """Skip the next token if its text is ``mark``. Returns whether it was skipped."""
         matches = self._position < len(self._tokens) and self._tokens[self._position].text == mark
         self._position += matches
         return matches

@@ -1,4 +1,7 @@
-"""Go's ``printf`` for the templates of ``tulle report -f``, with the verbs that values in reports need."""
+"""Go's ``printf`` for the templates of ``tulle report -f``.
+
+It has only the verbs, such as ``%s`` and ``%d``, that the values in a report need.
+"""
 
 import json
 import re
@@ -12,7 +15,7 @@ _VERB = re.compile(r"%(?P<flags>[-+# 0]*)(?P<width>\d+)?(?:\.(?P<precision>\d*))
 
 
 def printf(template: Any, *values: Any) -> str:
-    """Format values. Errors are in the output, as in Go."""
+    """Format values. As in Go, mistakes are shown in the output, such as ``%!d(MISSING)``."""
     if not isinstance(template, str):
         raise TemplateError(f"printf takes a format string first, not {kind(template)}")
     unused = list(values)
@@ -50,9 +53,10 @@ def _checked_width(digits: str | None) -> int:
 
 
 def _format(verb: str, flags: str, precision: int | None, value: Any) -> str:
+    """Format one value without padding."""
     what = kind(value)
-    number = what in ("int", "float64")
-    sign = "+" if "+" in flags and number and value >= 0 else ""
+    is_number = what in ("int", "float64")
+    sign = "+" if "+" in flags and is_number and value >= 0 else ""
     if verb == "v" or (verb == "s" and what not in ("int", "float64", "bool", "nil")):
         text = show(value, "<nil>")
         return sign + (text if precision is None or what != "string" else text[:precision])

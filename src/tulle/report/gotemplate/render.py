@@ -1,5 +1,8 @@
-"""Executes a parsed Go template (``tulle report -f``) on the report's data, with limits on time
-and output.
+"""Executes a parsed Go template (``tulle report -f``) on the report's data.
+
+Templates come from users, so CPU time and output are limited. CPU time is counted in steps: each node,
+command and loop iteration costs one. The parameter ``dot`` is always the current value of ``.`` in the
+template.
 """
 
 import inspect
@@ -26,8 +29,10 @@ from tulle.report.gotemplate.values import is_struct, kind, show
 
 MAX_STEPS = 500_000
 CHARACTERS_PER_STEP = 50
+"""A function that returns a string costs one more step for this many characters."""
 MAX_OUTPUT = 16 * 1024 * 1024
 _NOTHING = object()
+"""The piped value of a pipeline's first command. None cannot serve, because it is Go's nil."""
 _SIGNATURES = {name: inspect.signature(function) for name, function in FUNCTIONS.items()}
 
 
@@ -88,6 +93,7 @@ class Renderer:
             self._nodes(block.otherwise, dot)
 
     def _set(self, pipeline: Pipeline, names: Iterable[str], values: Iterable[Any]) -> None:
+        """Declare or assign these variables, as the pipeline's operator says."""
         for name, value in zip(names, values, strict=True):
             if not pipeline.assign:  # `:=` declares, and `=` assigns
                 self._variables.append((name, value))
@@ -102,6 +108,7 @@ class Renderer:
         return value
 
     def _command(self, command: Command, dot: Any, piped: Any) -> Any:
+        """Evaluate a command. ``piped`` is the previous command's result, which becomes the last argument."""
         self._step()
         first, *rest = command.words
         if not isinstance(first, Function):
@@ -154,6 +161,7 @@ class Renderer:
 
 
 def _items(value: Any) -> Iterable[tuple[Any, Any]]:
+    """The pairs of index or key, and element, that ``range`` visits."""
     if value is None:
         return ()
     if isinstance(value, list):

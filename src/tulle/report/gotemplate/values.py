@@ -1,4 +1,7 @@
-"""Go's rules for values: types, field names and printing. Its truth values are Python's."""
+"""Treats the report's JSON values as Go values: their type names, and how Go prints them.
+
+Conditions need nothing from here, because Go's templates and Python regard the same values as false.
+"""
 
 import math
 from typing import Any
@@ -27,7 +30,10 @@ def kind(value: Any) -> str:
 
 
 def show(value: Any, nil: str = "<no value>") -> str:
-    """The value as text, as in ``{{...}}`` and ``%v``. Inside other values, nil is ``<nil>``."""
+    """The value as ``{{...}}`` and ``%v`` print it.
+
+    ``nil`` is the text for None. Inside a list, map or struct, None is always ``<nil>``.
+    """
     if value is None:
         return nil
     if isinstance(value, bool):
@@ -45,7 +51,7 @@ def show(value: Any, nil: str = "<no value>") -> str:
 
 
 def show_float(value: float) -> str:
-    """The shortest exact text of a number, with an exponent below 1e-4 and from 1e21."""
+    """A float as Go prints it: with an exponent only if its magnitude is below 1e-4, or at least 1e21."""
     if math.isnan(value):
         return "NaN"
     if math.isinf(value):
