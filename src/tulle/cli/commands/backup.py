@@ -34,6 +34,7 @@ def backup(session: Session, file: str, as_json: bool) -> None:
 
 
 def _state_file(state_dir: Path) -> Path:
+    """The path of the state file. Raises UserError if it cannot be read."""
     state_file = state_dir / STATE_FILE
     try:
         state_file.open("rb").close()
@@ -46,7 +47,10 @@ def _state_file(state_dir: Path) -> Path:
 
 
 def _target(file: str, state_dir: Path) -> Path:
-    """The file to replace. A symbolic link stays, and a device or the state itself is never replaced."""
+    """The file that the backup creates or replaces. For a symbolic link, that is the link's target.
+
+    Raises UsageError for anything but a regular file, and for a file in the state directory.
+    """
     target = _follow_own_link(Path(file).absolute())
     is_other_than_file = os.path.exists(file) and not os.path.isfile(file)
     if file in ("", "-") or file.endswith("/") or is_other_than_file:

@@ -1,7 +1,8 @@
-"""The commands ``client add``, ``ls`` and ``rm``, which manage VPN clients and print their WireGuard
-configurations.
+"""The commands ``client add``, ``ls`` and ``rm``, which manage VPN clients.
 
-The API calls a VPN endpoint a ``gateway``. Its field ``endpoint`` is WireGuard's: an address and port.
+``add`` generates the client's key pair, sends only the public key to the daemon, and prints WireGuard
+configurations from the response (``added``). In that response, a ``gateway`` is a VPN endpoint: a host that
+the client can connect to. The gateway's field ``endpoint`` is its address and port.
 """
 
 import json
@@ -29,10 +30,11 @@ from tulle.cli.session import (
 )
 
 MAX_MTU = 1280
-"""Fits every underlay that a phone may be on."""
+"""The upper limit for a VPN client's MTU. It fits every underlay that a phone may be on."""
 KEEP_ALIVE = 25
-"""Seconds between keepalives, which keep a home router's NAT mapping open so that containers reach the VPN
-client."""
+"""Seconds between keepalives. They keep a home router's NAT mapping open, so that containers reach the
+client.
+"""
 _DOCKER_POOLS = IPv4Network("172.16.0.0/12"), IPv4Network("192.168.0.0/16")
 """Docker's default address pools, on hosts and VPN clients alike."""
 _BLACK_ON_WHITE, _NORMAL = "\x1b[30;107m", "\x1b[0m"
@@ -93,12 +95,16 @@ def _print_configurations(name: str, added: Mapping[str, Any]) -> None:
 
 
 def _may_be_local(subnet: IPv4Network) -> bool:
+    """Whether Docker or a LAN on the VPN client may use this subnet too."""
     return any(subnet.overlaps(pool) for pool in _DOCKER_POOLS)
 
 
 def _allowed_ips(added: Mapping[str, Any]) -> list[str]:
-    """The subnets for the tunnel. One that the client may use itself is split in halves: `wg-quick` fails if
-    the same route exists, whereas the halves take precedence over it."""
+    """The subnets that the VPN client routes through the tunnel.
+
+    A subnet that the client may also use locally is split into two halves. `wg-quick` fails if an identical
+    route exists, whereas the halves are more specific, and take precedence over the local route.
+    """
     subnet = IPv4Network(added["subnet"])
     ipv4 = list(subnet.subnets()) if _may_be_local(subnet) else [subnet]
     return [*map(str, ipv4), *filter(None, [added.get("subnet6")])]
@@ -116,7 +122,7 @@ def _advise(gateways: list[dict[str, Any]]) -> None:
 
 
 def configuration(added: Mapping[str, Any], gateway: Mapping[str, Any], private: bytes) -> str:
-    """The file for `wg-quick` and the apps, from the response of the daemon."""
+    """The configuration file for `wg-quick` and WireGuard's apps. ``private`` is the client's private key."""
     addresses = [f"{added['address']}/32", *([f"{added['address6']}/128"] if added.get("address6") else [])]
     return f"""\
 [Interface]
@@ -134,8 +140,9 @@ PersistentKeepalive = {KEEP_ALIVE}
 
 
 def qr_code(text: str) -> str:
-    """The text as a QR code for a terminal, with colours of its own: not all apps read a code that is white
-    on black.
+    """The text as a QR code for a terminal.
+
+    It is always black on white, because not all apps can read the inverse, which a dark terminal would show.
     """
     import io
 

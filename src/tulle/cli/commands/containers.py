@@ -1,5 +1,7 @@
-"""The commands ``container attach`` and ``detach``, which connect and disconnect containers, and ``daemon
-expose`` and ``hide``, which do the same for the host itself.
+"""The commands that give a container or this host an address on a network, and remove it.
+
+These are ``container attach`` and ``container detach``, and for the host ``daemon expose`` and
+``daemon hide``.
 """
 
 import os
@@ -141,10 +143,10 @@ def hide(session: Session, addresses: tuple[str, ...], as_json: bool) -> None:
 
 
 def _add_addresses(client: Client, route: str, body: dict[str, Any], as_json: bool) -> None:
-    """Send the request, and print the addresses.
+    """POST to ``route`` ("attach" or "expose"), and print the resulting addresses.
 
-    JSON output also says whether anything has changed, so the container that has these addresses is compared
-    before and after.
+    The JSON output must also say whether anything has changed. To find out, this lists the containers before
+    and after the request, and compares the containers that have these addresses.
     """
     before = _attached(client) if as_json else []
     response = _post(client, route, body)
@@ -154,12 +156,15 @@ def _add_addresses(client: Client, route: str, body: dict[str, Any], as_json: bo
 
 
 def _attached(client: Client) -> list[dict[str, Any]]:
-    """The containers of this host, with their packet counter zeroed, so that they can be compared."""
+    """This host's containers, with the counter of refused packets zeroed, so that traffic is not a change."""
     return [container | {"Refused": 0} for container in client.get_json("ps")]
 
 
 def _note_missing(response: dict[str, list[str]], named: Sequence[str], who: str, network: str) -> None:
-    """Print a note if no address was removed. That is not an error, but may indicate a typo."""
+    """Print a note if no address was removed. That is not an error, but may indicate a typo.
+
+    ``named``: the addresses that the user specified. ``who``: the container, or "this host".
+    """
     if not response["addresses"]:
         what = "no such address" if named else f"no address on the network {network}"
         note(f"note: {who} has {what}; `ps` lists what it has")
@@ -186,6 +191,7 @@ def _post(client: Client, route: str, body: dict[str, Any]) -> dict[str, list[st
         with explain_delay(client, "an address"):
             response: dict[str, list[str]] = client.post(route, body=body, wait=True)
     except Refused as error:
+        # If a network namespace has this name, the user has probably left out "netns:".
         name = body.get("container", "")
         if not name or "/" in name or not os.path.exists(f"/run/netns/{name}"):
             raise

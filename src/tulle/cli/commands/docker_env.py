@@ -1,4 +1,7 @@
-"""The commands ``proxy env``, ``flag`` and ``tls-args``, which select the API proxy in Docker clients."""
+"""The commands ``proxy env``, ``flag`` and ``tls-args``, which point Docker clients at tulle's API proxy.
+
+``proxy env`` prints a shell command that sets DOCKER_HOST, and saves the previous value in ORIG_DOCKER_HOST.
+"""
 
 import os
 import shlex
@@ -47,7 +50,10 @@ def docker_tls_args(session: Session) -> None:
 
 
 def docker_of_this_shell() -> str | None:
-    """The engine of this user's docker commands, without the proxy; None unless it is a unix socket."""
+    """The address of the Docker engine that this shell's environment selects, ignoring tulle's proxy.
+
+    None if the environment selects none, or one that is not a unix socket.
+    """
     host = os.environ.get("ORIG_DOCKER_HOST", os.environ.get("DOCKER_HOST", ""))
     return host if host.startswith("unix:///") else None
 
@@ -73,7 +79,7 @@ def restore_engine(environment: Mapping[str, str]) -> str:
 
 
 def client_address(addresses: list[str], environment: Mapping[str, str]) -> str:
-    """The address for a client on this host: a unix socket if there is one.
+    """Choose among the proxy's ``addresses`` for a Docker client: a unix socket if there is one, else TCP.
 
     The environment variable ``PROXY_HOST`` replaces the host of a TCP address, for clients on other hosts.
     """

@@ -1,5 +1,6 @@
-"""The command ``drain``, which keeps new connections away from a host, and its variant for the ``ExecStop``
-of tulle-drain.service.
+"""The command ``drain``, which keeps new connections away from a host.
+
+The hidden command ``drain-at-shutdown`` is the ``ExecStop`` of tulle-drain.service.
 """
 
 import subprocess

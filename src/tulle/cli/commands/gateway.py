@@ -70,6 +70,7 @@ def remove(session: Session, internet: bool, network: str | None, subnet: str | 
 
 
 def _change(session: Session, body: Mapping[str, object], as_json: bool) -> None:
+    """Set a subnet's gateways; an empty list of hosts removes them. Prints a result only with ``--json``."""
     before = _settings(session.client.get_json("gateways")) if as_json else []
     session.client.post("gateways", body=body)
     if as_json:
@@ -78,7 +79,7 @@ def _change(session: Session, body: Mapping[str, object], as_json: bool) -> None
 
 
 def _settings(response: Mapping[str, Any]) -> list[list[object]]:
-    """What users have set, without the gateways' health."""
+    """The configured fields of each gateway, without its health, to detect a change."""
     return [[route[key] for key in ("subnet", "network", "hosts", "check")] for route in response["gateways"]]
 
 

@@ -1,4 +1,4 @@
-"""``help`` and ``help COMMAND``."""
+"""The command ``help``: ``tulle help port add`` prints the same as ``tulle port add --help``."""
 
 import click
 
@@ -16,6 +16,7 @@ def help_command(ctx: click.Context, words: tuple[str, ...]) -> None:
     for word in words:
         if not isinstance(command, click.Group):
             break
+        # For an unknown word, ``resolve_command`` raises the usual error with its suggestions.
         subcommand = command.get_command(inner, word) or command.resolve_command(inner, [word])[1]
         assert subcommand is not None
         inner, command = click.Context(subcommand, info_name=word, parent=inner), subcommand

@@ -1,4 +1,8 @@
-"""The commands ``host add`` and ``host upgrade``, which install tulle on other hosts over SSH."""
+"""The commands ``host add`` and ``host upgrade``, which install tulle on other hosts over SSH.
+
+``tulle.deploy`` does the work on each host, through a ``Shell``. ``add`` handles its hosts concurrently.
+``upgrade`` checks all hosts first, and then upgrades one at a time.
+"""
 
 import re
 import signal
@@ -35,7 +39,7 @@ def _refuse_ssh_options(ctx: click.Context, _param: click.Parameter, value: str 
 
 
 def _refuse_ports(hosts: Sequence[str]) -> None:
-    """``ssh`` would take HOST:PORT for a host name."""
+    """Raise UsageError for HOST:PORT, which ``ssh`` would take for a host name."""
     for host in hosts:
         if re.fullmatch(r"[^:\s]*(\[\S+\])?:\d+", host):
             raise click.UsageError(f"ssh accepts a port only in a URL; write ssh://{host}")
@@ -47,6 +51,7 @@ _SSH_OPTIONS = click.option(
     expose_value=False,
     callback=_refuse_ssh_options,
 )
+"""Hidden options that catch common ``ssh`` options, to tell the user where these belong."""
 
 
 @click.command()
@@ -137,6 +142,7 @@ def upgrade(session: Session, targets: tuple[str, ...], check: bool, force: bool
     with _package(file) as package, _connected(hosts) as remote:
         if len(remote) < len(set(hosts)):
             raise UserError("no host was upgraded, because some cannot be reached")
+        # A plain ``Shell`` is this host, which is upgraded first if there is a package file.
         shells = [*([Shell()] if file is not None else []), *remote]
         findings = check_hosts(shells, package, MAX_CONCURRENT)
         results, has_findings = _Results(list(findings), as_json, findings), any(findings.values())
@@ -208,8 +214,10 @@ def _package(file: Path | None) -> Generator[Package]:
 
 
 def _catch_signals(what_happens_next: str) -> threading.Event:
-    """Avoid interrupting a step on a host: from now on, Ctrl-C sets this event, and so does a closed
-    terminal."""
+    """From now on, let Ctrl-C, SIGTERM and a closed terminal only set the returned event.
+
+    So no step on a host is interrupted halfway. ``what_happens_next`` is printed when a signal arrives.
+    """
     cancelled = threading.Event()
 
     def cancel(_number: int, _frame: object) -> None:
@@ -228,11 +236,14 @@ def _steps_of(shell: Shell) -> Callable[[str], None]:
 
 
 class _Results:
-    """What has happened on each host: printed line by line, or at the end as JSON."""
+    """Collects the result of each host. Successes are printed line by line, or everything at the end as JSON.
+
+    ``findings``: what the upgrade checks have found on each host; None for ``host add``.
+    """
 
     def __init__(self, hosts: Sequence[str], as_json: bool, findings: Findings | None = None) -> None:
         self._as_json, self._findings = as_json, findings
-        self._results = dict.fromkeys(hosts, (False, "not reached"))
+        self._results = dict.fromkeys(hosts, (False, "not reached"))  # whether it succeeded, and the text
         self._modified: set[str] = set()
 
     @property
@@ -252,7 +263,7 @@ class _Results:
         self._results[host] = False, str(error)
 
     def checked(self) -> None:
-        """Finish after the checks, without a change."""
+        """Finish with only the results of the upgrade checks, if no host is going to be changed."""
         for host, found in (self._findings or {}).items():
             self._results[host] = not found, "would change who has access" if found else "passed the checks"
         self.finish()

@@ -1,4 +1,4 @@
-"""The commands ``daemon stop`` and ``cluster leave``."""
+"""The commands ``daemon stop`` and ``cluster leave``, which are also ``weave stop`` and ``weave reset``."""
 
 import os
 import sys
@@ -41,7 +41,7 @@ def stop(session: Session, as_json: bool) -> None:
     client = session.client
     pid = client.pid()
     if session.personality is WEAVE and service.manages(session) and os.path.lexists(systemctl.AT_BOOT):
-        systemctl.set_enabled(False)  # Docker does not restart Weave Net's stopped router either
+        systemctl.set_enabled(False)  # as with Weave Net, whose stopped router does not start at boot
     was_starting = pid is None and _stop_starting_service(session)
     if not was_starting:
         with may_be_missing(session, NotRunning):
@@ -52,7 +52,10 @@ def stop(session: Session, as_json: bool) -> None:
 
 
 def _stop_starting_service(session: Session) -> bool:
-    """Stop the service if systemd is restarting it, as no daemon takes requests then. True if it did."""
+    """Stop the service if systemd is starting or restarting it. Returns whether it was stopped.
+
+    In that state there may be no daemon that could take the request to stop.
+    """
     is_starting = os.geteuid() == 0 and service.manages(session) and systemctl.is_starting()
     if is_starting:
         systemctl.stop()
@@ -82,13 +85,14 @@ def leave(session: Session, force: bool, yes: bool, as_json: bool) -> None:
     password_file = os.path.join(session.state_dir, "password")
     is_service = session.socket == DEFAULT_SOCKET or service.manages(session)
     starts_at_boot = is_service and os.path.lexists(systemctl.AT_BOOT)
-    # Without a password, the service would fail at each boot.
     is_weave = session.personality is WEAVE
+    # Leaving deletes the password file. Unless the settings have another password, the service would then
+    # fail at each boot, so it is disabled. `weave reset` always disables it.
     disables_service = starts_at_boot and (
         is_weave or not service_settings.has_password(except_file=password_file)
     )
     with despite_hangup(), text_output(as_json):
-        if disables_service:  # before the request, after which the command may be interrupted
+        if disables_service:  # first, in case the command is interrupted after the host has left
             systemctl.set_enabled(False)
         try:
             modified = _leave(session, force)
@@ -115,7 +119,7 @@ def _is_interactive() -> bool:
 
 
 def _confirm_losses(session: Session, *, loses_data: bool) -> None:
-    """Raise UserError if containers may be connected or data would be lost, and the user declines that."""
+    """Ask for confirmation if containers may be connected or data would be lost. Raises UserError on "no"."""
     try:
         connected = [entry for entry in session.client.get_json("ps") if entry["Container"] != EXPOSED_HOST]
     except NotRunning:
@@ -132,7 +136,11 @@ def _confirm_losses(session: Session, *, loses_data: bool) -> None:
 
 
 def _is_encrypted(session: Session) -> bool:
-    """Checks the default directory too: the service's daemon leaves, whatever ``--state-dir`` says."""
+    """Whether this host is in an encrypted cluster, judging by its files.
+
+    With the default socket, the default state directory is checked too, because the request goes to the
+    daemon on that socket, whatever ``--state-dir`` says.
+    """
     from tulle.host.state import safeguards
 
     directories = [session.state_dir]
@@ -142,7 +150,7 @@ def _is_encrypted(session: Session) -> bool:
 
 
 def _leave(session: Session, force: bool) -> bool:
-    """Returns whether there was anything to remove."""
+    """Make the daemon leave the cluster, or clean up if none runs. Returns whether anything was removed."""
     from tulle.daemon.state.cut_off import CutOffContainers, instructions
 
     client, cut_off = session.client, CutOffContainers(session.state_dir)
@@ -155,7 +163,7 @@ def _leave(session: Session, force: bool) -> bool:
         inform("no daemon was running, so the other hosts do not know that this host has left")
         _note_all(instructions(cut_off.read()))
         return modified
-    # Before the wait, because in tulle's own container this command exits with the daemon.
+    # Print before waiting: if this command runs in tulle's own container, it exits with the daemon.
     _note_all([*instructions(cut_off.read()), *response.text.splitlines(), *losses])
     wait_until_exited(client, pid)
     if pid and os.path.exists(f"{session.state_dir}/tulle.db") and session.service_flags is not None:
@@ -171,7 +179,10 @@ def _note_all(lines: list[str]) -> None:
 
 
 def _notes_about_losses(client: Client) -> list[str]:
-    """Notes about this host's VPN clients, and its join tokens that a launch template may still use."""
+    """Notes about what leaves with this host: its reusable join tokens, and the VPN clients that it added.
+
+    Such a token may still be in use, for example in a cloud's launch template.
+    """
     try:
         tokens = [token for token in client.get_json("join-tokens")["tokens"] if token["reusable"]]
         vpn_clients = client.get_json("clients")["clients"]
@@ -194,14 +205,14 @@ def _notes_about_losses(client: Client) -> list[str]:
 
 
 def remove_leftovers(session: Session) -> bool:
-    """Remove what a daemon has left. Returns whether there was anything."""
+    """Without a daemon, remove its kernel objects and its state. Returns whether there was anything."""
     import asyncio
 
     from tulle.config.options import parse_options
     from tulle.daemon.cleanup import remove_everything
 
     if service.manages(session):
-        systemctl.stop()  # a daemon that fails immediately is started again, and would write new state
+        systemctl.stop()  # systemd may be restarting a failing daemon, which would write new state
     service.require_no_daemon(session)
     has_state = any(os.path.exists(f"{session.state_dir}/{name}") for name in ("tulle.db", "password"))
     has_leftovers = has_state or service.has_bridge(session)

@@ -1,4 +1,8 @@
-"""The command ``cluster encrypt``, which encrypts a running unauthenticated cluster."""
+"""The command ``cluster encrypt``, which encrypts a running unauthenticated cluster. The API calls it "lock".
+
+The command asks the daemon for a preview of the members, lets the user confirm it, sends the real request,
+and waits until the daemons have restarted with encryption.
+"""
 
 import sys
 import time
@@ -12,7 +16,7 @@ from tulle.cli.session import Session, inform, json_option, list_option, note, p
 from tulle.errors import UserError
 
 PAUSE, RECONNECT_TIMEOUT = 0.2, 30.0
-"""Seconds between polls, and until the hosts should be connected again."""
+"""Seconds between polls, and the seconds in which the hosts should reconnect."""
 
 
 @click.command()
@@ -46,6 +50,7 @@ def lock(
     preview = session.client.post("lock", body={**terms, "preview": True})
     if not yes:
         _confirm(preview)
+    # The daemon refuses the request if another host has joined since the preview.
     terms["expected"] = [member["name"] for member in preview["members"]]
     locked = session.client.post("lock", body=terms)
     wait_until_encrypted(session.client, sum(not member["off"] for member in locked["members"]))
@@ -77,7 +82,10 @@ def _confirm(preview: Any) -> None:
 
 
 def wait_until_encrypted(client: Client, members: int) -> None:
-    """Wait until the hosts are connected again. Raises UserError unless at least this host is encrypted."""
+    """Wait until this host is encrypted, and has routes to ``members`` hosts, including itself.
+
+    After a timeout, raises UserError if this host is not encrypted, and otherwise only prints a note.
+    """
     deadline, is_encrypted = time.monotonic() + RECONNECT_TIMEOUT, False
     while time.monotonic() < deadline:
         time.sleep(PAUSE)

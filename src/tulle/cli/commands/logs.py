@@ -43,7 +43,7 @@ def logs(session: Session, follow: bool, lines: int) -> int:
 def _is_run_by_hand(session: Session, file: Path) -> bool:
     """Whether the daemon logs to this file, because a user started it instead of systemd.
 
-    If no daemon runs, that is assumed unless the service is in use.
+    If no daemon runs, an existing file is taken as the log, unless the service is in use.
     """
     if not os.path.exists(file) or service.runs_daemon(session):
         return False

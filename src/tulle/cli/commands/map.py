@@ -1,5 +1,6 @@
-"""The command ``map``, which serves the cluster's map page on this machine (``features.map.bridge``), and
-opens a browser.
+"""The command ``map``, which shows the cluster's map page in a browser.
+
+It serves the page on a local port (``features.map.bridge``) until the user presses Ctrl-C.
 """
 
 import asyncio
@@ -47,7 +48,7 @@ async def _serve(path: str) -> None:
 
 
 def open_browser(address: str) -> subprocess.Popen[bytes] | None:
-    """Open a page on the user's desktop, even under ``sudo``. Returns None if there is none."""
+    """Open a page on the user's desktop, even under ``sudo``. Returns None if there is no desktop."""
     opener = shutil.which("xdg-open")
     has_desktop = os.environ.get("WAYLAND_DISPLAY") or os.environ.get("DISPLAY", "").startswith(":")
     if opener is None or not has_desktop:
@@ -63,7 +64,7 @@ def open_browser(address: str) -> subprocess.Popen[bytes] | None:
 
 
 def _as_user() -> dict[str, Any]:
-    """The options to run a process as the user who called ``sudo``: browsers refuse to run as root."""
+    """The ``Popen`` arguments that run a process as the user who called ``sudo``. Browsers refuse root."""
     number = os.environ.get("SUDO_UID", "")
     if os.geteuid() != 0 or not number.isdecimal() or number == "0":
         return {}
@@ -81,7 +82,8 @@ def _as_user() -> dict[str, Any]:
 
 
 def ssh_command(port: int) -> str:
-    """The command for the user's own machine that makes this port reachable there."""
+    """The ``ssh`` command with which users forward this port to their own machine."""
+    # SSH_CONNECTION has the client's address and port, and then the server's.
     _, _, address, ssh_port = (_ssh_connection() or f"- - {socket.gethostname()} 22").split()
     user = os.environ.get("SUDO_USER") or find_user(str(os.getuid())).name
     other_port = [] if ssh_port == "22" else ["-p", ssh_port]
@@ -89,8 +91,10 @@ def ssh_command(port: int) -> str:
 
 
 def _ssh_connection() -> str:
-    """SSH_CONNECTION, even if ``sudo`` has removed it: it is then read from an ancestor process. "" without
-    SSH."""
+    """The value of SSH_CONNECTION; "" without SSH.
+
+    ``sudo`` removes the variable, so it is also looked up in the environments of ancestor processes.
+    """
     if (connection := os.environ.get("SSH_CONNECTION", "")).count(" ") == 3:
         return connection
     process = os.getppid()

@@ -1,4 +1,8 @@
-"""The commands for the cluster's password and members."""
+"""The commands ``cluster rotate``, ``host revoke`` and ``cluster owner-key``, for encrypted clusters.
+
+``rotate`` and ``revoke`` both change the cluster's password, and get a ``PasswordChange`` as their response.
+``features/membership/schema.py`` explains its fields.
+"""
 
 import secrets
 import shlex
@@ -99,7 +103,10 @@ def revoke(
 
 
 def _read_owner_key(path: str) -> str:
-    """A key that was typed from paper may span several lines. Text in later lines is ignored."""
+    """Read the owner key from a file. It may span several lines, if it was typed from paper.
+
+    Lines after the end of the key are ignored.
+    """
     from tulle.membership.owner_key import LENGTH
 
     key = ""
@@ -130,12 +137,15 @@ def owner_key(session: Session, as_json: bool) -> None:
         else:
             say(text)
     except OSError, UserError:
-        note(text)  # the cluster accepts no second key
+        note(text)  # the key must not get lost, because the cluster accepts no second one
         raise
 
 
 def _ask_since(session: Session, host: str) -> str | None:
-    """List the hosts that only this host admitted, and ask from what join time on they are revoked too."""
+    """List the hosts that only ``host`` has admitted, and ask for the value of ``--since``.
+
+    Returns None if the user accepts the default, or if there are no such hosts.
+    """
     preview = session.client.post("revoke", body={"host": host, "preview": True})
     staying, excluded = preview.get("guests", []), preview.get("excluded", [])
     if not staying and not excluded:
@@ -149,7 +159,7 @@ def _ask_since(session: Session, host: str) -> str | None:
 
 
 def _confirm(preview: dict[str, Any]) -> None:
-    """Ask before a revocation brings hosts back, or stops new hosts from joining."""
+    """Ask for confirmation if the revocation would restore members or invalidate join tokens."""
     effects = {"restored": "these hosts become members again", "tokens": "these join tokens end"}
     lines = [f"{text}: {', '.join(preview[field])}" for field, text in effects.items() if preview.get(field)]
     for line in lines:
@@ -175,7 +185,7 @@ def _password(path: str | None) -> str | None:
 
 
 def _print_result(response: dict[str, Any], as_json: bool, *, revoked: str = "") -> None:
-    """Print a ``PasswordChange``. ``revoked``: the host that the command has revoked."""
+    """Print a ``PasswordChange``. ``revoked``: the host that the command has revoked; "" for ``rotate``."""
     from tulle.mesh.peer_addresses import parse_ip_address
 
     if as_json:
@@ -235,7 +245,8 @@ def _print_effects_on_members(response: dict[str, Any], revoked: str) -> None:
         inform(
             f"These hosts joined recently, possibly with the password of {revoked}. Revoke any unknown host:"
         )
-        for fingerprint, name in suspects.items():  # quoted, because an interactive zsh has no comments
+        # Users paste these lines, and an interactive zsh does not treat # as a comment. So quote the name.
+        for fingerprint, name in suspects.items():
             inform(f"  tulle host revoke {fingerprint}    # {shlex.quote(name)}")
 
 

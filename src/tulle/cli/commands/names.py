@@ -1,4 +1,7 @@
-"""The commands for DNS names."""
+"""The commands ``dns add``, ``dns rm``, ``dns lookup`` and ``proxy dns-args``.
+
+A DNS name belongs to a container, or is *external*: a name for any other addresses, such as a printer's.
+"""
 
 import re
 from typing import Any
@@ -29,7 +32,7 @@ from tulle.networks.container_reference import EXTERNAL, parse_container
 MAX_HOST_NAME = 64
 """The kernel's limit on the length of a host name."""
 _SELECTOR = re.compile(r"\A(tasks|nearest)\.", re.IGNORECASE)
-"""The prefixes that choose among the replicas of a name."""
+"""The prefixes that choose among the replicas of a name, as in ``tasks.web`` and ``nearest.web``."""
 
 NAME = HostName()
 _WORDS = click.argument(
@@ -62,6 +65,7 @@ def dns_add(session: Session, hostname: str | None, words: tuple[str, ...], as_j
 
 
 def _own_records(session: Session) -> set[tuple[str, str, str]]:
+    """The name, holder and address of each DNS record that this host has registered."""
     report = session.client.get_json("report")
     return {
         (entry["Hostname"], entry["ContainerID"], entry["Address"])
@@ -95,7 +99,7 @@ def dns_remove(session: Session, hostname: str | None, words: tuple[str, ...], a
 
 
 def _is_external_name(session: Session, word: str) -> bool:
-    """Whether this host has given this name to other addresses, and to no container."""
+    """Whether this host has registered this name as an external name, and for no container."""
     records = _own_records(session)
     domain = session.client.get("domain") if records else ""
     holders = {
@@ -114,10 +118,11 @@ def _is_external_name(session: Session, word: str) -> bool:
 def dns_lookup(session: Session, name: str, network: str | None, as_json: bool) -> None:
     """Print the addresses of a DNS name, one per line."""
     if isolated := api_name(session, network):
-        isolated = session.client.get_json("networks", isolated)["name"]  # it exists, and may be given by ID
+        # This fails for an unknown network, and turns an ID into the name.
+        isolated = session.client.get_json("networks", isolated)["name"]
         name = short_name(name, session.client.get("domain"), isolated)
     addresses = addresses_of(session, name, isolated)
-    # Weave Net has only the shared network.
+    # If the shared network lacks the name, try the isolated networks. Not for `weave`: Weave Net has none.
     if not addresses and network is None and session.personality is not WEAVE:
         isolated = network_with(session, _SELECTOR.sub("", name), include_internal=True)
         addresses = addresses_of(session, name, isolated) if isolated else []
@@ -164,9 +169,7 @@ def dns_args(
 
 
 def _body(hostname: str | None, words: tuple[str, ...]) -> dict[str, Any]:
-    """The request body for these words: IP addresses and then optionally a container, or a name and then IP
-    addresses.
-    """
+    """The request body for ``dns add`` or ``rm``. ``words`` is ``NAME IP...`` or ``[IP...] CONTAINER``."""
     if hostname is None and is_ip(words[-1]) and not is_ip(words[0]):
         hostname, words = NAME.convert(words[0], None, None), words[1:]
     body: dict[str, Any] = {}

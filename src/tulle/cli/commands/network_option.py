@@ -1,4 +1,7 @@
-"""Decides which network a command is about: the one of ``--network``, or the one that has a container."""
+"""Decides which network a command is about: the one in ``--network``, or the one that has a DNS name.
+
+Users call the shared network `tulle`, but the HTTP API and these functions call it "".
+"""
 
 from collections.abc import Callable
 from typing import Any
@@ -37,15 +40,15 @@ def isolated_networks(session: Session) -> list[Any]:
 
 
 def api_name(session: Session, network: str | None) -> str:
-    """A network's name for the HTTP API, where "" is the shared network. Users call that `tulle`."""
+    """Translate a network's name from the command line for the HTTP API, where "" is the shared network."""
     if network != session.personality.network:
         return network or ""
-    # A daemon with another --plugin-name does not reserve that name.
+    # If the daemon has another --plugin-name, an isolated network may be called `tulle`.
     return network if any(other["name"] == network for other in isolated_networks(session)) else ""
 
 
 def addresses_of(session: Session, name: str, network: str = "") -> list[str]:
-    """The addresses of a DNS name, as the containers of this network write it."""
+    """Resolve a DNS name as the containers of this network do."""
     qualified = f"{name}.{zone_of(network)}" if network else name
     return list(session.client.get_json("dns", "lookup", name=qualified)["addresses"])
 
@@ -53,7 +56,8 @@ def addresses_of(session: Session, name: str, network: str = "") -> list[str]:
 def network_with(session: Session, name: str, *, include_internal: bool) -> str:
     """The only isolated network that has this DNS name, such as a Compose service's; "" if none has it.
 
-    Raises UserError if several have it.
+    ``include_internal``: also search ``--internal`` networks. Raises UserError if several networks have the
+    name.
     """
     isolated = isolated_networks(session)
     networks = [network["name"] for network in isolated if include_internal or not network["internal"]]
@@ -67,7 +71,10 @@ def network_with(session: Session, name: str, *, include_internal: bool) -> str:
 
 
 def note_other_networks(session: Session, subject: str) -> None:
-    """If isolated networks have containers, note that ``subject``, such as "this port", is not for them."""
+    """Remind the user that ``subject``, such as "this port", applies only to the shared network.
+
+    Prints nothing unless an isolated network has containers.
+    """
     try:
         names = [network["name"] for network in isolated_networks(session) if network["hosts"]]
     except UserError:  # the command has succeeded anyway

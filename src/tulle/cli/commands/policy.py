@@ -1,4 +1,8 @@
-"""The commands ``policy ls``, ``add``, ``rm`` and ``reset``, which manage containers' allow rules."""
+"""The commands ``policy ls``, ``add``, ``rm`` and ``reset``, which manage containers' allow rules.
+
+``features/policy/schema.py`` explains the fields of the responses. A container name with a slash is a
+Kubernetes pod, NAMESPACE/POD.
+"""
 
 from collections.abc import Iterable, Sequence
 from typing import Any
@@ -83,11 +87,12 @@ def reset(session: Session, container: str, as_json: bool) -> None:
 
 
 def _check_rules(container: str, rules: Sequence[str]) -> None:
-    if "/" not in container:  # for namespace/name, the daemon says that pods have NetworkPolicy
+    if "/" not in container:  # for a pod, the daemon has the better error: it refers to NetworkPolicy
         checked(parse_rules, ", ".join(rules))
 
 
 def _change_rules(session: Session, body: dict[str, Any], as_json: bool) -> None:
+    """Send the change, and print the resulting rules with notes about what may be unintended."""
     before = _policies(session.client.get_json("rules")["containers"]) if as_json else {}
     response = session.client.post("rules", body=body)
     # The response lists the replicas on all hosts; ``changed`` marks those that the request applied to.
@@ -110,12 +115,12 @@ def _show_response(response: Any) -> None:
     else:
         _show_containers(response["containers"])
     for listed in response["containers"]:
-        if listed["fault"]:  # why they are not in force, as the end of a sentence
+        if listed["fault"]:  # why its rules are not in force, as the end of a sentence
             note(f"the rules of {listed['name']} on {listed['host']} {listed['fault']}")
 
 
 def _policies(containers: Iterable[Any]) -> dict[object, object]:
-    """The policy of each container; None if it accepts everybody."""
+    """Each container's allow rules and their origin, for comparing; None for a container that accepts all."""
     return {
         (listed["host"], listed["network"], listed["address"]): (listed["allow"], listed["origin"])
         if listed["allow"] is not None
@@ -154,7 +159,11 @@ def _show_containers(containers: Sequence[Any]) -> None:
 
 
 def _show_cluster_with_pods(response: Any) -> None:
-    """Pods have no allow rules, but containers on hosts outside Kubernetes may."""
+    """Print the connections that network policies have denied.
+
+    Pods have no allow rules. But hosts outside Kubernetes may have containers with rules, which are listed
+    first.
+    """
     if containers := [listed for listed in response["containers"] if "/" not in listed["name"]]:
         _show_containers(containers)
         say("\n")

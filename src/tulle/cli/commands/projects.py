@@ -1,4 +1,9 @@
-"""The commands ``project ls``, ``claim`` and ``release``, about who owns data and published ports."""
+"""The commands ``project ls``, ``claim`` and ``release``, which show and change Compose projects' claims.
+
+A claim says which host owns a service's data, which project owns a published port, or which host uses a
+generic project name such as "app". ``features/claims/commands.py`` explains the fields of the responses. This
+module also has the warnings about data for the commands that remove a host.
+"""
 
 import sys
 from typing import Any
@@ -62,6 +67,7 @@ def list_services(session: Session, as_json: bool) -> None:
 
 
 def _data(row: dict[str, Any], claim: dict[str, Any] | None) -> str:
+    """The text of the DATA column: a service's data, and the hosts that own it."""
     if claim is None or not row["owners"]:
         return "-"
     return f"{row['data']} on {', '.join(row['owners'])}{_state_of_host(claim)}"
@@ -90,6 +96,7 @@ def data_that_would_leave(client: Client) -> list[str]:
 
 
 def _claims_with(flag: str, client: Client) -> list[dict[str, Any]]:
+    """The claims whose boolean field ``flag`` is true."""
     try:
         return [claim for claim in client.get_json("claims")["claims"] if claim.get(flag)]
     except UserError:  # no daemon runs, or it is a Kubernetes node's, which has no claims
@@ -174,7 +181,10 @@ def claim(
 
 
 def _confirm_empty_start(preview: dict[str, Any]) -> None:
-    """Raise UserError unless the user accepts that an empty copy replaces a running service."""
+    """Ask for confirmation if the claim would cut off a running service whose data this host does not have.
+
+    Raises UserError if the user declines.
+    """
     losers = [each for each in preview["previous"] if each["service"] in preview["empty"]]
     for loser in losers:
         note(f"{loser['service']} runs on {loser['host']} ({loser['detail']}), and has no files here")

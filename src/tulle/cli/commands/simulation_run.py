@@ -1,4 +1,9 @@
-"""Runs simulations for ``tulle simulate``, with a progress bar."""
+"""Runs simulations for ``tulle simulate``, with a progress bar, and prints their results.
+
+``run_scenarios`` runs named scenarios, and ``run_cluster`` one cluster with the user's settings. After a
+failure, both search for the shortest *schedule* (sequence of events) that still fails, and print it.
+``report`` is the path of an optional HTML report.
+"""
 
 import os
 import runpy
@@ -27,9 +32,10 @@ from tulle.sim.shrink import MAX_RUNS, below_limit
 
 PLOT_WIDTH = 48
 SEARCH_SECONDS = 120.0
-"""Maximum duration of the search for the shortest schedule of a failure."""
+"""The time limit for the search for a failure's shortest schedule."""
 
 Rows = list[tuple[str, str]]
+"""Facts for the summary, each with its title and its value."""
 
 
 @dataclass(slots=True)
@@ -39,7 +45,7 @@ class Tally:
     runs: int = 0
     failed: int = 0
     events: int = 0
-    seconds: float = 0.0
+    seconds: float = 0.0  # of virtual time
 
     def add(self, outcome: Outcome) -> None:
         """Add the result of a run."""
@@ -133,7 +139,7 @@ def _named(name: str) -> list[Scenario]:
 
 @contextmanager
 def _mistakes_of_user(file: str) -> Iterator[None]:
-    """Convert any exception to a UserError, with the last line of the user's file in its traceback."""
+    """Convert any exception to a UserError, with the line in ``file`` from which it arose, if any."""
     try:
         yield
     except (Exception, SystemExit) as error:
@@ -165,7 +171,10 @@ def _show_time(progress: Progress, task: TaskID, mono: float) -> None:
 
 
 def _explain(console: Console, failures: Sequence[tuple[Scenario, Outcome]]) -> list[list[str]]:
-    """Print the failures. For the first failure of each scenario, find the shortest schedule."""
+    """Print the failures, and return the lines of each.
+
+    Only the first failure of each scenario gets the search for the shortest schedule.
+    """
     explanations: list[list[str]] = []
     shown: set[str] = set()
     for scenario, outcome in failures:

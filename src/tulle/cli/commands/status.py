@@ -37,7 +37,7 @@ VIEWS = {
     "groups": ("Router", "MulticastInterests"),
     "members": ("Members",),
 }
-"""The views of ``status``, and which part of the report each one shows."""
+"""The views of ``status``, each with the path of keys to its part of the JSON report."""
 
 
 @click.command()
@@ -82,6 +82,7 @@ def status(
 
 
 def _note_pending_options(session: Session) -> None:
+    """Print a note if the service's settings have options that its running daemon does not use yet."""
     from tulle.cli.service.service_settings import pending_options
 
     try:
@@ -94,7 +95,7 @@ def _note_pending_options(session: Session) -> None:
 
 
 def _explained(session: Session, error: UserError) -> str:
-    """The error's text, or the reason why the service has no daemon."""
+    """The error's text. If the daemon is not running and systemd knows why, that reason instead."""
     from tulle.cli.service.service_failure import why_not_running
 
     reason = why_not_running(session) if isinstance(error, NotRunning) else ""
@@ -106,7 +107,7 @@ def _show_status(session: Session, view: str | None, as_json: bool, verbose: boo
         steps = ["status", *([view] if view else [])]
         query = _columns(session) | _scope(session, view)
         if not (view or verbose) and sys.stdout is not None and sys.stdout.isatty():
-            query["details"] = "false"  # the manual promises scripts the details
+            query["details"] = "false"  # only on a terminal: scripts rely on the details
         text = session.client.request("GET", steps, query).text
         if view == "members" and not text:
             note("note: hosts have keys only in an encrypted cluster")
@@ -119,12 +120,12 @@ def _show_status(session: Session, view: str | None, as_json: bool, verbose: boo
 
 
 def _scope(session: Session, view: str | None) -> dict[str, str | Sequence[str]]:
-    """The parameter that adds the problems of all hosts. Weave Net's status describes only this host."""
+    """The query that adds the problems of all hosts to the summary. Not for ``weave``, as in Weave Net."""
     return {} if view or session.personality is WEAVE else {"all": "true"}
 
 
 def _columns(session: Session) -> dict[str, str | Sequence[str]]:
-    """The parameter for the columns of Weave Net, if the command runs as ``weave``."""
+    """The query that selects Weave Net's columns, if the command runs as ``weave``."""
     return {"columns": "weave"} if session.personality is WEAVE else {}
 
 
@@ -145,6 +146,7 @@ def report(session: Session, template: str | None) -> None:
 
 
 def _filled_in(client: Client, template: str) -> str:
+    """Let the daemon render a Go template. An invalid template is a usage error."""
     try:
         return client.get("report", format=template)
     except Refused as error:

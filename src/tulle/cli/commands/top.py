@@ -14,8 +14,9 @@ from tulle.mesh.links.handshake import shown
 from tulle.report.tables import size
 
 _HOME, _CLEAR_LINE, _CLEAR_REST = "\x1b[H", "\x1b[K", "\x1b[J"
+"""ANSI codes that move the cursor to the top, and clear the rest of the line or of the screen."""
 _CUT, _WRAP = "\x1b[?7l", "\x1b[?7h"
-"""Whether the terminal cuts or wraps long lines."""
+"""ANSI codes that make the terminal truncate long lines, and wrap them again."""
 
 Row = tuple[str, str, str, str]
 _TITLES: Row = ("SENT/S", "RECEIVED/S", "WHO", "WITH")
@@ -48,11 +49,12 @@ def _ask(session: Session) -> Any:
 
 
 def _watch(session: Session) -> None:
-    """Show the traffic until the user interrupts."""
+    """Redraw the table every second, until the user interrupts."""
     click.clear()
     while True:
         began = time.monotonic()
         hosts = _ask(session)["hosts"]
+        # Problems get at most a quarter of the screen's lines, hosts a third, and containers the rest.
         room = shutil.get_terminal_size().lines - 2
         problems = _problems(hosts)[: room // 4]
         of_hosts = host_rows(hosts)[: room // 3]
@@ -64,7 +66,7 @@ def _watch(session: Session) -> None:
 
 
 def container_rows(hosts: Any) -> list[Row]:
-    """A row for each partner of each container. The containers with the most traffic are first."""
+    """A row for each container and each partner of its traffic, the busiest containers first."""
     containers = [(container, host) for host in hosts for container in host["containers"]]
     containers.sort(key=lambda pair: _amount(pair[0]), reverse=True)
     return [
@@ -75,7 +77,7 @@ def container_rows(hosts: Any) -> list[Row]:
 
 
 def host_rows(hosts: Any) -> list[Row]:
-    """A row for each pair of hosts, as counted by the first host."""
+    """A row for each pair of hosts. Both hosts count their traffic; the first host's numbers are shown."""
     by_pair: dict[frozenset[str], Any] = {}
     for host in hosts:
         for peer in host["peers"]:

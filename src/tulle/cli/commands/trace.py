@@ -1,4 +1,8 @@
-"""The command ``trace``: prints the hops between two containers, advice, and a verdict."""
+"""The command ``trace``: prints the hops between two containers, advice, and a verdict.
+
+The daemon runs the trace, and returns a list of ``steps``. Each step is one remark about a hop, which its
+``place`` and ``detail`` identify (``Step`` in ``tulle.trace.facts``).
+"""
 
 import re
 from collections.abc import Mapping, Sequence
@@ -53,7 +57,7 @@ def trace(session: Session, start: str, end: str, port: int | None, udp: bool, a
 
 
 def table(steps: Sequence[Mapping[str, Any]]) -> str:
-    """A line with the columns place, detail and remarks for each hop. Then what to do."""
+    """A line for each hop, with its place, its detail and the remarks of its steps. The advice follows."""
     remarks_at: dict[tuple[str, str], list[str]] = {}
     for step in steps:
         mark = " [FAILED]" if step["status"] == "problem" else ""
@@ -80,11 +84,12 @@ def tested(result: Mapping[str, Any]) -> str:
 
 
 def verdict(start: str, target: str, reached: bool, steps: Sequence[Mapping[str, Any]]) -> str:
-    """Whether the target was reached, and the first hop that failed."""
+    """The last line: whether the target was reached, and the first hop that failed."""
     failed = next((step["place"] for step in steps if step["status"] == "problem"), None)
     if reached:  # a published port may still fail on some hosts
         return f"{target} is reachable from {start}{f', but the trace failed at {failed}' if failed else ''}."
-    # An address that no container or host has may be external, and no packet was sent to it.
+    # If the trace failed at an address that no container or host has, that address may be external. No packet
+    # was sent to it, so it may well be reachable.
     is_address = failed is not None and parse_ip_address(failed) is not None
     if failed is None or (is_address and not any(step["detail"] for step in steps)):
         return f"It is unknown whether {target} is reachable from {start}: the test is incomplete."

@@ -1,4 +1,8 @@
-"""The part of ``host upgrade`` that finds out who would lose access, before any host changes."""
+"""The part of ``host upgrade`` that finds out who would lose access, before any host changes.
+
+The checks themselves (``tulle.deploy.checks``) are those of the new version. ``check_hosts`` runs them on
+each host through a ``Shell``. ``check_this_host`` is ``host upgrade --check`` without arguments.
+"""
 
 import os
 from collections.abc import Mapping, Sequence
@@ -21,7 +25,7 @@ from tulle.deploy.upgrading import package_for
 from tulle.errors import UserError
 
 Findings = Mapping[str, Sequence[Finding]]
-"""By the name of each host's shell."""
+"""What the checks have found on each host, by the name of the host's ``Shell``."""
 
 
 def check_this_host(session: Session, as_json: bool) -> int:
@@ -45,8 +49,11 @@ def check_this_host(session: Session, as_json: bool) -> int:
 
 
 def _variables(session: Session) -> dict[str, str]:
-    """The daemon's environment, which has all options of a service. Flags that a user has typed cannot be
-    read, so the checks may list too much for such a daemon."""
+    """The environment of the daemon's process. For a service, it has all options.
+
+    The flags of a daemon that a user has started by hand cannot be read, so the checks may report too much
+    for it.
+    """
     try:
         entries = os.fsdecode(Path(f"/proc/{session.client.pid()}/environ").read_bytes()).split("\0")
     except FileNotFoundError:  # it runs in another container
@@ -62,6 +69,7 @@ def check_hosts(shells: Sequence[Shell], package: Package, concurrency: int) -> 
             raise UserError(f"{'. '.join(refusals)}. No host was upgraded")
         hosts = {shell: each for shell, each in inspected.items() if not isinstance(each, str)}
         results = list(pool.map(lambda shell: _check(shell, *hosts[shell]), shells))
+    # Mention the cluster's hosts that need the upgrade too, but that the user has not listed.
     listed = {host.name for _, host in hosts.values()}
     unlisted = {name for each in results for peer, name in each.outdated.items() if peer not in listed}
     if unlisted:
@@ -70,7 +78,7 @@ def check_hosts(shells: Sequence[Shell], package: Package, concurrency: int) -> 
 
 
 def _inspect(shell: Shell, package: Package) -> tuple[Package, Survey] | str:
-    """A host's package and its survey, or else why it cannot be upgraded."""
+    """The package that fits a host, and the ``Survey`` of its system; or else why it cannot be upgraded."""
     try:
         host = survey(shell)
         return package_for(host, package), host
