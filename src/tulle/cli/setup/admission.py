@@ -1,4 +1,4 @@
-"""Waits until the other hosts have admitted a host that has just started."""
+"""Waits until the cluster has admitted this host, after ``tulle join`` has started its daemon."""
 
 import time
 from pathlib import Path
@@ -12,10 +12,13 @@ from tulle.host.system.paths import path_exists
 TIMEOUT = 30.0
 """Seconds in which a new host must have a connection."""
 REFUSAL_TIMEOUT = 8.0
-"""Seconds for which all peers may refuse it. A new join token needs a moment to reach every host."""
+"""Give up earlier if all peers have refused this host for this many seconds.
+
+The first refusal is not final, because a new join token needs a moment to reach every host.
+"""
 _PAUSE = 0.2
 _CONNECTED = ("established", "pending")
-# "itself": the dialled address is this host's own.
+# The values of ``DialFailure`` that count as a refusal. "itself": the dialled address is this host's own.
 _REFUSED = ("rejected", "itself")
 
 UNAUTHENTICATED = (
@@ -25,19 +28,20 @@ UNAUTHENTICATED = (
 
 
 def wait_for_admission(session: Session) -> str:
-    """Wait until this host is connected and has stored the password, so that it needs no join token any more.
+    """Wait until this host is admitted. Returns "" if it is, and otherwise the reason why not.
 
-    An ephemeral host gets no password, and waits for its lease instead: its time-limited permission to work.
-    Returns why no host has admitted it; "" if one has.
+    The host is admitted when it is connected and no longer needs its join token: it has stored the cluster's
+    password, or it is an ephemeral host and has got a lease instead. In an unauthenticated cluster, a
+    connection is enough. After a timeout, a connection is enough too.
     """
     password = Path(session.state_dir, "password")
     started = last_not_refused = time.monotonic()
     show_step("waiting for a host of the cluster to admit this host")
-    shown = False
+    has_shown_reasons = False
     while True:
         try:
             report = session.client.get_json("report")
-        except UserError:  # the daemon restarts if it learns the cluster's options only now
+        except UserError:  # the daemon may be restarting to apply the cluster's options
             if time.monotonic() - started > TIMEOUT:
                 raise
             time.sleep(_PAUSE)
@@ -52,9 +56,10 @@ def wait_for_admission(session: Session) -> str:
             last_not_refused = now
         if now - started > TIMEOUT or now - last_not_refused > REFUSAL_TIMEOUT:
             return "" if is_connected else _reasons(connections, router["Port"])
-        if not (shown or is_connected) and any(connection.get("Reason") for connection in connections):
+        has_reasons = any(connection.get("Reason") for connection in connections)
+        if has_reasons and not (has_shown_reasons or is_connected):
             show_step(f"{_reasons(connections, router['Port'])}; retrying")
-            shown = True
+            has_shown_reasons = True
         time.sleep(_PAUSE)
 
 
@@ -63,7 +68,7 @@ def not_admitted(reason: str) -> UserError:
 
 
 def _has_lease(report: Any) -> bool:
-    """Whether this is an ephemeral member that is not fenced: without a lease, its traffic is blocked."""
+    """Whether this host is an ephemeral member with a valid lease. Without one, it would be fenced."""
     own = (member["State"] for member in report["Members"] if member["Name"] == report["Router"]["Name"])
     return "ephemeral" in own and all(problem["Code"] != "host-fenced" for problem in report["Problems"])
 

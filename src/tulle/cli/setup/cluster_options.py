@@ -1,7 +1,8 @@
-"""Asks a host of the cluster that this host is about to join for the options that all its hosts must share,
-such as the MTU. This host has no daemon yet.
+"""Fetches the options that all hosts must share, such as the MTU, from the cluster that this host will join.
 
-``shared`` holds the options as the command line has them, by field name; None means not given.
+The command asks a peer directly, because a new host has no daemon yet.
+
+In all functions, ``shared`` has the options from the command line, by field name; None means not given.
 ``settings`` has the service's environment variables.
 """
 
@@ -39,21 +40,24 @@ def completed(
     credentials: Credentials,
     settings: Mapping[str, str],
 ) -> dict[str, str | None]:
-    """The options of the command line, and the cluster's value for each that is missing.
+    """The options of the command line, with the cluster's values for those that are missing.
 
-    Raises UserError if the peers refuse the password, or if none can be reached: this host must not join
-    later without the options.
+    Raises UserError if the peers refuse the password, or if none can be reached. Otherwise the daemon might
+    join later, without the cluster's options.
     """
     learned = _ask(peers, _port(shared, credentials, settings), credentials, insist=True)
     own = current_options(settings)
-    # A default replaces what a former cluster has left in the settings. But the host keeps its own limits,
-    # and its own domain if the cluster's domain is only assumed, as with a Weave Net peer.
-    kept = (*PORT_LIMITS, "dns_domain") if WEAVE_NAMES.keys() <= learned.keys() else PORT_LIMITS
-    needed = {
-        field: value
-        for field, value in learned.items()
-        if (field not in kept if field in own else not is_same(field, value, None))
-    }
+    # The host keeps its own port limits. It keeps its own domain too if the peer runs Weave Net, because the
+    # cluster's domain is then only assumed.
+    is_weave_net = WEAVE_NAMES.keys() <= learned.keys()
+    kept = (*PORT_LIMITS, "dns_domain") if is_weave_net else PORT_LIMITS
+
+    def is_needed(field: str, value: str) -> bool:
+        if field in own:  # perhaps left by a previous cluster, so even a default value must replace it
+            return field not in kept
+        return not is_same(field, value, None)  # a default value need not be set
+
+    needed = {field: value for field, value in learned.items() if is_needed(field, value)}
     return {**shared, **needed, **_given(shared)}
 
 
@@ -63,7 +67,10 @@ def if_reachable(
     credentials: Credentials,
     settings: Mapping[str, str],
 ) -> dict[str, str]:
-    """The cluster's value for each option that is missing, including defaults; none if no peer tells them."""
+    """The cluster's value for each option in ``LEARNED`` that was not given, even if it is the default.
+
+    Unlike ``completed``, this tries only once, and the result is empty if no peer tells its options.
+    """
     learned = _ask(peers, _port(shared, credentials, settings), credentials, insist=False)
     return {
         field: value for field, value in learned.items() if field in LEARNED and shared.get(field) is None
@@ -79,7 +86,7 @@ def _given(shared: Mapping[str, str | None]) -> dict[str, str]:
 
 
 def _port(shared: Mapping[str, str | None], credentials: Credentials, settings: Mapping[str, str]) -> int:
-    """The port to dial for peers without one. This also checks the options and the join token."""
+    """The port to dial for a peer whose address has none. Raises UsageError for invalid options or tokens."""
     configured = current_options(settings).get("port") or os.environ.get("TULLE_PORT") or None
     flags = {"port": configured, **_given(shared), "invitation": credentials.invitation}
     try:
@@ -89,10 +96,14 @@ def _port(shared: Mapping[str, str | None], credentials: Credentials, settings: 
 
 
 def _ask(peers: Sequence[str], port: int, credentials: Credentials, insist: bool) -> dict[str, str]:
-    """The cluster's options by field. Empty if its hosts refuse; the daemon later reports that refusal.
+    """Ask the peers in turn, and return the first response's options by field.
 
-    ``insist``: retry for a while if no peer can be reached, and then raise UserError. Also raise it
-    immediately if all peers refuse, unless that is for a join token, which they may not have heard of yet.
+    If no peer responds with options, the result is empty, and the daemon later reports any refusal.
+    ``insist`` changes that in two cases:
+
+    - No peer can be reached: retry for ``TIMEOUT`` seconds, and then raise UserError.
+    - All peers refuse this host: raise UserError immediately. This does not apply to a join token, which may
+      be so new that the peers do not know it yet.
     """
     deadline, shown = time.monotonic() + TIMEOUT, False
     password = credentials.password.encode() if credentials.password else None
@@ -121,7 +132,10 @@ def _ask(peers: Sequence[str], port: int, credentials: Credentials, insist: bool
 
 
 def _options_in(answer: Answer, peer: str) -> dict[str, str]:
-    """The cluster's options in a peer's answer. They are checked later, like command-line values."""
+    """The cluster's options in a peer's response. They are validated later, like command-line values.
+
+    A Weave Net peer announces at most its address range, so Weave Net's default names are assumed.
+    """
     if (announced := answer.options) is None:
         note(
             f"note: {peer} runs Weave Net; give --ipalloc-range, --mtu and --dns-domain if its cluster has"

@@ -1,6 +1,6 @@
-"""The command ``init``, which starts an encrypted cluster.
+"""The command ``init``, which starts a new cluster on this host, by default an encrypted one.
 
-``shared`` holds the options that all hosts of the cluster must have in common.
+``shared`` has the options that all hosts of the cluster must have in common, by field; None means not given.
 """
 
 import os
@@ -55,7 +55,7 @@ def init(
         raise click.UsageError("give either a password or --unauthenticated, not both")
     service.need_root("init")
     service.adopt_settings(session)
-    is_done = if_needed and session.client.is_running()
+    is_done = if_needed and session.client.is_running()  # then only check that nothing differs
     with text_output(as_json):
         if is_done:
             password = None if password_file is None else read_password(password_file)
@@ -117,7 +117,7 @@ def _advise(unauthenticated: bool) -> None:
 def _check_settings() -> None:
     """Raise UserError if the service would join another cluster."""
     settings = service_settings.content()
-    if service_settings.has_password() or lost(settings, PASSWORD):  # ``lost``: in an unreadable line
+    if service_settings.has_password() or lost(settings, PASSWORD):  # ``lost``: in a line that is ignored
         raise UserError(
             f"{SETTINGS} has the password of a cluster: `tulle up` joins that cluster; for a new one, remove"
             " the password and the peers first"

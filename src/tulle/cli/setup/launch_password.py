@@ -1,5 +1,7 @@
-"""Finds the cluster's password for ``daemon run``. No host runs unencrypted if a user tried to set a
-password.
+"""Finds the cluster's password for ``daemon run``, in a flag, a variable or a file.
+
+If a user has tried to set a password and made a mistake, the daemon must not start unencrypted. So this
+module also looks for failed attempts, such as a misspelt variable, and refuses the start.
 """
 
 import os
@@ -30,26 +32,30 @@ from tulle.host.state import safeguards
 from tulle.membership.weak_password import refuse_reference
 
 _OTHER_PASSWORD = re.compile(r"(TULLE|WEAVE)_\w*(?<!BY)PASS", re.IGNORECASE)
-"""Variables that look like an attempt to set a password. They are refused if there is no password.
-A name with BYPASS is no such attempt."""
+"""Matches variables that look like a failed attempt to set a password, but not names with BYPASS.
+
+If there is no password, such a variable prevents the start.
+"""
 
 
 def variable_of(personality: Personality) -> str:
-    """The variable with the password."""
+    """The name of the environment variable with the password."""
     return f"{personality.environment}_PASSWORD"
 
 
 def is_new_host(session: Session) -> bool:
-    """Whether this start may be refused for a risky option. A host that has run always starts.
+    """Whether no daemon has run on this host yet, so that its start may be refused for a risky option.
 
-    A managed plugin has only its bridge left after an upgrade. ``weave`` accepts what Weave Net accepts.
+    A host that has run before must always start. Its bridge counts as evidence, because the state of a
+    managed Docker plugin does not survive an upgrade. The result is always False for ``weave``, which accepts
+    whatever Weave Net accepts.
     """
     has_state = os.path.exists(f"{session.state_dir}/tulle.db") or safeguards.is_encrypted(session.state_dir)
     return session.personality is TULLE and not (has_state or has_bridge(session))
 
 
 def add_password(ctx: click.Context, flags: dict[str, Any], settings: str, foreground: bool) -> None:
-    """Replace the flag ``password_file`` by the password. Refuse to start if a configured password is lost.
+    """In ``flags``, replace ``password_file`` by the password. Refuse to start if a password is lost.
 
     ``settings``: the path of the settings file that the flags come from, if any. A setting is *lost* if a
     user wrote it there, but it has no effect.
@@ -80,9 +86,9 @@ def add_password(ctx: click.Context, flags: dict[str, Any], settings: str, foreg
 
 
 def _report_lost_settings(ctx: click.Context, session: Session, flags: dict[str, Any], path: str) -> None:
-    """Print a note for each lost setting in the settings file at ``path``.
+    """Print a note for each lost setting in the settings file at ``path``; "" means that there is no file.
 
-    Raises instead if the host would start unencrypted, or start for the first time without its peers.
+    Raises instead if the host would start unencrypted by mistake, or for the first time without its peers.
     """
     encrypted = bool({"password", "invitation"} & flags.keys())
     variable = variable_of(session.personality)
@@ -104,7 +110,8 @@ def _report_lost_settings(ctx: click.Context, session: Session, flags: dict[str,
         return
     references = (why_unexpanded(name, os.environ[name]) for name in sorted(KNOWN & os.environ.keys()))
     _pass_on(flags, list(filter(None, references)))
-    # Without a settings file: refuse an unencrypted daemon in place of a service that has a password.
+    # This daemon does not use the settings file. If the service has a password there, do not let an
+    # unencrypted daemon take the service's place.
     by_hand = session.personality is TULLE and session.socket == DEFAULT_SOCKET
     if by_hand and not encrypted and is_set(_content(SETTINGS), PASSWORD):
         raise UserError(

@@ -1,7 +1,7 @@
-"""Gives ``daemon run`` the service's settings if it uses the service's state.
+"""Applies the service's settings to ``daemon run``, if a user runs it with the service's state directory.
 
-The state and the settings belong together: the state has the published ports, for example, and the settings
-have the addresses to which those are restricted.
+The state and the settings belong together. For example, the state has the published ports, and the settings
+restrict them to certain addresses. A daemon with only the state would open the ports on all addresses.
 """
 
 import os
@@ -21,16 +21,19 @@ from tulle.cli.session import DEFAULT_STATE_DIR, Session, note
 from tulle.host.system.paths import path_exists
 
 _ALTERNATIVES = ({"password", "password_file", "invitation"}, {"peers", "resume"})
-"""Flags that exclude each other, so one that the user gives replaces the others too."""
+"""Groups of flags that exclude each other. If the user gives one flag, no flag of its group is inherited."""
 _NOT_FOR_DAEMON = ("foreground", "as_json")
 
 
 def service_variables(session: Session) -> dict[str, str] | None:
-    """The service's variables if a user starts a daemon with its state; else None. Raises UserError."""
-    # The service's unit sets TULLE_SETTINGS: that process has the variables already.
+    """The service's variables, if they apply to this start; otherwise None. Raises UserError.
+
+    They apply if a user, and not systemd, starts a daemon with the service's state directory.
+    """
+    # The service's unit sets TULLE_SETTINGS. If it is set, this process has the variables already.
     if "TULLE_SETTINGS" in os.environ or os.geteuid() or not path_exists(systemctl.SYSTEMD):
         return None
-    if shutil.which("systemctl") is None:  # tulle's image sees the host's /run, but not its service
+    if shutil.which("systemctl") is None:  # in tulle's container, which sees the host's /run
         return None
     if path_exists(SETTINGS) and not os.access(SETTINGS, os.R_OK):  # root of a user namespace
         return None
@@ -42,12 +45,16 @@ def service_variables(session: Session) -> dict[str, str] | None:
 def inherited_flags(
     ctx: click.Context, session: Session, variables: Mapping[str, str], given: Collection[str]
 ) -> dict[str, Any]:
-    """The service's flags that the ``given`` flags do not replace. Also selects the service's socket."""
+    """The service's flags, except the fields that the user has ``given``.
+
+    Also sets the session's socket to the service's, unless the user has specified one.
+    """
     flags: dict[str, Any] = dict(current_options(variables))
     if password_file := variables.get("TULLE_PASSWORD_FILE"):
         flags["password_file"] = password_file
     words = [*shlex.split(variables.get("TULLE_OPTIONS", "")), *variables.get("TULLE_PEERS", "").split()]
-    # Parse these words as a second command line, and keep only the flags that they really contain.
+    # Parse these words as a second command line. Keep only the flags that they contain, and not the values
+    # that click takes from defaults or the environment.
     with ctx.command.make_context(ctx.info_name, words, ctx.parent, obj=Session(TULLE)) as service:
         for name, value in service.params.items():
             is_written = service.get_parameter_source(name) is click.core.ParameterSource.COMMANDLINE

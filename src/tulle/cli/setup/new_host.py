@@ -1,8 +1,10 @@
 """Starts the daemon for the first time: the common part of ``init`` and ``join``.
 
-Writes the password file, and under systemd the settings file and the units. After a failure the host is new
-again, so the command can be repeated, and nothing starts at boot without the password. A killed command
-undoes nothing, so the order is: the credentials, the settings, the start at boot, the daemon.
+It writes the password file, and under systemd the settings file and the units. After a failure or Ctrl-C, it
+undoes all that, so that the user can retry the command.
+
+A killed command undoes nothing, and the service must never start at boot without its password. So the steps
+have this order: store the credentials, store the settings, enable the start at boot, start the daemon.
 """
 
 import contextlib
@@ -33,7 +35,7 @@ STOPPED = (
 )
 _STATE_FILES = ("tulle.db", "tulle.db-wal", "tulle.db-shm", "host-key", "password")
 _MIN_FREE = 1 << 20
-"""Bytes for a first start."""
+"""The free disk space in bytes that a first start requires."""
 
 
 def start(
@@ -45,7 +47,10 @@ def start(
     invitation: str | None = None,
     unauthenticated: bool = False,
 ) -> None:
-    """Start the service, or else a daemon in the background, and wait until one of the peers admits it."""
+    """Start the service, or without systemd a daemon in the background. With ``peers``, wait for admission.
+
+    ``shared``: further options of the daemon, by field; None means not given.
+    """
     session: Session = ctx.obj
     uses_service = service.manages(session)
     shared = _with_names(session, shared)
@@ -72,10 +77,10 @@ def start(
         command = shlex.join(["tulle", "daemon", "run", "--foreground", *option_words(shared)])
         inform(f"tulle is running, but nothing starts it at boot: let your supervisor run `{command}`")
         return
-    if invitation is not None:
+    if invitation is not None:  # the host is admitted, and no longer needs the join token
         service_settings.change_settings({"TULLE_INVITATION": None})
     inform(service.RUNNING)
-    if unauthenticated:  # without a service, ``daemon run`` has printed it
+    if unauthenticated:  # without a service, ``daemon run`` has printed this note
         note(UNAUTHENTICATED)
 
 
@@ -90,12 +95,15 @@ def require_no_credentials(session: Session) -> None:
 
 
 def _with_names(session: Session, shared: Mapping[str, str | None]) -> dict[str, str | None]:
-    """The options with Weave Net's names in its domain. Names that a user has set take precedence."""
+    """If the DNS domain is Weave Net's, add Weave Net's bridge, interface and network names to the options.
+
+    Names that the user has set take precedence.
+    """
     own = current_options(service_settings.effective_variables() if service.manages(session) else os.environ)
     options = {**names_for_domain(shared.get("dns_domain") or own.get("dns_domain")), **shared}
     options = {field: value for field, value in options.items() if field not in WEAVE_NAMES.keys() & own}
     names = {field: str(options[field]) for field in options.keys() & WEAVE_NAMES.keys()}
-    if names:  # so that a failure removes this bridge
+    if names:  # the cleanup after a failure reads the bridge's name from the session
         session.service_flags = {**(session.service_flags or {}), **names}
     return options
 
@@ -110,7 +118,7 @@ def _note_missing_features() -> None:
 
 
 def _check_state_dir(session: Session) -> None:
-    """Raise UserError if the service would not find the password."""
+    """Raise UserError if the service has another state directory, where it would not find the password."""
     state_dir = configured_path(service_settings.effective_variables(), "state_dir") or DEFAULT_STATE_DIR
     if Path(state_dir).resolve() != Path(session.state_dir).resolve():
         raise UserError(
@@ -137,14 +145,14 @@ def _write_password(file: Path, password: str) -> None:
 
 
 def _remove_stored_credentials() -> None:
-    """Credentials of a former cluster in the settings would take precedence over the password file."""
+    """Remove a previous cluster's credentials from the settings: they would override the password file."""
     credentials = {"TULLE_PASSWORD", "TULLE_PASSWORD_FILE", "TULLE_INVITATION"}
     if stored := service_settings.variables().keys() & credentials:
         service_settings.change_settings(dict.fromkeys(stored))
 
 
 def _launch(root: click.Context, words: list[str]) -> None:
-    """Start the daemon in the background. Hide its success message, as no host has admitted it yet."""
+    """Run ``daemon run`` with these arguments. Hide its success message, as the host is not admitted yet."""
     from tulle.cli.setup.launch import launch
 
     command = launch(root.obj.personality)
@@ -153,7 +161,7 @@ def _launch(root: click.Context, words: list[str]) -> None:
 
 
 def _require_admission(session: Session) -> None:
-    """Stop the daemon and remove its interfaces, unless a host admits it."""
+    """Wait until the cluster admits this host. If it does not, stop the daemon and remove its interfaces."""
     try:
         if reason := wait_for_admission(session):
             raise not_admitted(reason)
@@ -176,7 +184,7 @@ def _undone_on_failure(session: Session) -> Generator[None]:
         yield
     except BaseException:
         if settings is not None:
-            service.uninstall()  # first: without the password, it must not start
+            service.uninstall()  # first, so that the service cannot start without the password
             service_settings.restore_settings(settings)
         # Keep the files while a daemon still runs with them.
         is_in_use = path_exists(Path(session.state_dir, "tulle.db")) and single_instance.find() is not None

@@ -1,6 +1,7 @@
-"""``join`` on a host that its own cluster refuses, as after ``host revoke`` of the host that admitted it.
+"""The case of ``join`` in which this host's own cluster refuses it, and must admit it again.
 
-The service restarts once with the new credentials. The host keeps its key, its addresses and its containers.
+For example, ``host revoke`` may have expelled this host together with the host that admitted it. The service
+restarts once with the new credentials. The host keeps its key, its addresses and its containers.
 """
 
 import time
@@ -23,27 +24,28 @@ _PAUSE = 0.2
 def is_refused_by_own_cluster(session: Session, peers: tuple[str, ...], invitation: str | None) -> bool:
     """Whether these peers belong to this host's cluster, and no longer accept this host.
 
-    False for a join token (``invitation``) of an unknown host: it may belong to another cluster, whose
-    members must not be merged.
+    False if the join token (``invitation``) was created by a host that is not a known member. The token may
+    then be from another cluster, and the members of the two clusters must not be merged.
     """
     report = session.client.get_json("report")
     others = {member["Name"] for member in report["Members"]} - {report["Router"]["Name"]}
     if not others or (invitation and format_name(parse_invitation(invitation).inviter) not in others):
         return False
-    # An expelled host may not have dialled these peers yet.
+    # This host may not have dialled these peers yet, so there may be no refusal. Its own knowledge that it
+    # was expelled is then enough, if the token or the targets show that the peers are in its cluster.
     is_own_cluster = bool(invitation) or is_any_configured(report, peers)
     is_refused = bool(_refusal(session, peers) or (is_own_cluster and _expulsion(session)))
     return is_refused and not _is_connected(session, peers)
 
 
 def require_usable_key(session: Session) -> None:
-    """Raise UserError on a revoked host, which presents no join token."""
+    """Raise UserError if this host's key is revoked. Its daemon would not even present a join token."""
     if own_states(session.client.get_json("report")) == {"revoked"} and (reason := _expulsion(session)):
         raise UserError(reason)
 
 
 def readmit(session: Session, peers: tuple[str, ...], password: str | None, invitation: str | None) -> None:
-    """Wait until one of the peers has admitted this host again. Raises UserError."""
+    """Restart the service with the credentials, and wait until a peer admits this host. Raises UserError."""
     if not service.runs_daemon(session):
         reason = _refusal(session, peers) or "it was expelled"
         raise UserError(
@@ -62,11 +64,12 @@ def readmit(session: Session, peers: tuple[str, ...], password: str | None, invi
             service_settings.restore_settings(before)
             systemctl.restart()
             raise
-    service_settings.change_settings(dict.fromkeys(credentials))  # it is known by its key again
+    # The cluster accepts this host's key again, so remove the credentials.
+    service_settings.change_settings(dict.fromkeys(credentials))
 
 
 def _wait_until_connected(session: Session, peers: tuple[str, ...]) -> None:
-    """Wait for a connection to one of these peers. Any other host proves nothing: it may be expelled too."""
+    """Wait for a connection to one of these peers. Another host proves nothing: it may be expelled too."""
     deadline, reason = time.monotonic() + TIMEOUT, "no response"
     while not _is_connected(session, peers):
         reason = _refusal(session, peers) or reason

@@ -1,4 +1,8 @@
-"""Compares what ``init`` and ``join`` ask for with the cluster in which the daemon runs."""
+"""Compares what ``init`` or ``join`` asks for with the cluster that the running daemon is already in.
+
+``report`` is the daemon's status report as JSON. ``shared`` has the command's options, by field; None means
+not given.
+"""
 
 import shlex
 from collections.abc import Mapping
@@ -75,11 +79,11 @@ def is_expelled(report: Mapping[str, Any]) -> bool:
 
 
 def require_same_role(session: Session, password: str | None, invitation: str | None) -> None:
-    """Raise UserError if the running host is ephemeral and the credentials are permanent, or vice versa."""
+    """Raise UserError if this host is ephemeral and the credentials are permanent, or vice versa."""
     if not (password or invitation):
         return
     report = session.client.get_json("report")
-    # An ephemeral (temporary) host that was removed is not among the members, but its traffic is blocked.
+    # An ephemeral host that was removed is no longer among the members. Only its fence identifies it.
     is_fenced = any(problem["Code"] == str(Code.HOST_FENCED) for problem in report.get("Problems", ()))
     is_ephemeral = is_fenced or bool(own_states(report) & {"ephemeral", "removing"})
     if is_ephemeral != bool(invitation and parse_invitation(invitation).is_ephemeral):

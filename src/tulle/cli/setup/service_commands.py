@@ -27,8 +27,8 @@ def up(session: Session, as_json: bool) -> None:
     service.adopt_settings(session)
     state_dir = service.state_dir_of(session)
     has_state = any(path_exists(Path(state_dir, name)) for name in ("tulle.db", "password"))
-    is_open_by_choice = "unauthenticated" in current_options(service_settings.effective_variables())
-    if not (has_state or service_settings.has_credentials() or is_open_by_choice):
+    allows_unauthenticated = "unauthenticated" in current_options(service_settings.effective_variables())
+    if not (has_state or service_settings.has_credentials() or allows_unauthenticated):
         if safeguards.is_encrypted(state_dir):
             raise UserError(service.lost_state(state_dir))
         raise UserError(
@@ -60,8 +60,8 @@ def down(session: Session, as_json: bool) -> None:
     was_in_use = service.manages(session) and systemctl.is_in_use()
     if service.manages(session):
         service.uninstall()
-    service.adopt_settings(session)  # not earlier: invalid settings must not keep the service running
-    before = was_in_use, session.client.is_running(), service.has_bridge(session)
+    service.adopt_settings(session)  # only now: it fails on invalid settings, which must not prevent the stop
+    before = was_in_use, session.client.is_running(), service.has_bridge(session)  # for "modified" in JSON
     pid = session.client.pid()
     if pid is not None and not service.is_own_process(pid):
         note(f"the daemon of another installation still runs (process {pid})")

@@ -1,5 +1,8 @@
 """The command ``set``, which changes the options of the service.
 
+It validates the options, writes them to /etc/default/tulle, and restarts the service if that changes the
+daemon's behaviour. If the restart fails, it restores the previous options.
+
 An option has a *spelling* (``--log-level``), a *field* (``log_level``) and a *variable* in the settings file
 (``TULLE_LOG_LEVEL``). ``changes`` are the new values by field; None unsets an option.
 """
@@ -41,7 +44,7 @@ _NOT_OPTIONS = {
     "password": "`tulle cluster encrypt` and `tulle cluster rotate` set the password",
     "invitation": "`tulle join --invitation TOKEN ADDRESS` uses a join token",
 }
-"""Flags of the daemon that have a command of their own. They are secrets, so they are not shown either."""
+"""Flags that ``set`` refuses, each with the command to use instead. It never prints these secrets either."""
 
 
 class _Outcome(Enum):
@@ -52,7 +55,7 @@ class _Outcome(Enum):
 
 
 class _Set(Launch):
-    """Takes ``--no-dns=false`` as ``--unset no-dns``. ``launch`` just leaves such a switch out."""
+    """The click command. Here ``--no-dns=false`` means ``--unset no-dns``, whereas ``Launch`` drops it."""
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         # ``with_current_names`` drops exactly the switches that are set to false.
@@ -75,7 +78,7 @@ class _Set(Launch):
 
 
 def set_options(personality: Personality) -> click.Command:
-    """The command, with the defaults for an executable name."""
+    """Build the command, with the defaults of ``tulle`` or ``weave``."""
     options = launch_options(personality)
     for option in options:
         option.envvar, option.show_envvar = None, False  # only what is typed is a change
@@ -112,8 +115,8 @@ def _set(ctx: click.Context, /, unset: tuple[str, ...], no_cni: bool, as_json: b
         raise click.UsageError("give either --cni or --no-cni, not both")
     changes: dict[str, Value | None] = dict.fromkeys(map(_field, split_list(unset)))
     if no_cni or "cni" in changes:
-        changes["cni"] = "0"  # without a value, the daemon keeps the networks that it finds
-    # The service has another working directory.
+        changes["cni"] = "0"  # if it were only unset, the daemon would keep the installed CNI networks
+    # Make paths absolute, because the service has another working directory.
     given |= {field: os.path.abspath(given[field]) for field in FILES if given[field]}
     for field, value in given.items():
         if value not in (None, (), False):
@@ -172,7 +175,8 @@ def _check(changes: Mapping[str, Value | None]) -> None:
             **changes,
         }
         parsed = parse_options({field: value for field, value in options.items() if value is not None})
-        for closed in closed_listeners(parsed):  # one from before an upgrade must not block other changes
+        # An insecure listener may date from before an upgrade. It blocks only the changes that concern it.
+        for closed in closed_listeners(parsed):
             related = _TLS if closed.flag == "proxy_listen" else ()
             if not changes.keys().isdisjoint((closed.flag, "insecure_listeners", *related)):
                 raise closed
@@ -192,21 +196,23 @@ def _options(variables: Mapping[str, str]) -> dict[str, Value]:
 
 
 def _changes_nothing(changes: Mapping[str, Value | None], variables: Mapping[str, str]) -> bool:
-    """Whether a daemon with these variables behaves the same as after the changes."""
+    """Whether a daemon that runs with these variables would behave the same after the changes."""
     from tulle.config.options import is_same
 
     options = _options(variables)
     if changes.keys() & _unknown_options(variables).keys():
-        return False  # the daemon reports it until it restarts
+        return False  # the daemon reports the unknown option as a problem until it restarts
     changes = {field: value for field, value in changes.items() if field in _FIELDS}
     if any((field in options) != (changes[field] is not None) for field in changes.keys() & set(INHERITED)):
-        return False  # only the daemon knows the default
+        return False  # an inherited option is newly set or unset, and only the daemon knows its default
     return all(is_same(field, options.get(field), value) for field, value in changes.items())
 
 
 def _is_run_by_hand(session: Session) -> bool:
-    """Whether a daemon runs that the service did not start. The service's daemon may start or exit during
-    this check, so the same process must respond before and after.
+    """Whether a daemon is running that the service did not start.
+
+    The service's daemon may start or exit during this check, so the same process must respond before and
+    after it.
     """
     pid = session.client.pid()
     return pid is not None and not service.runs_daemon(session) and pid == session.client.pid()
@@ -215,15 +221,17 @@ def _is_run_by_hand(session: Session) -> bool:
 def apply_changes(session: Session, changes: Mapping[str, Value | None]) -> _Outcome:
     """Write the changed options into the service's settings, and restart it if needed. Raises UserError.
 
-    A killed command is finished by repeating it.
+    If the command is killed halfway, running it again completes the change.
     """
-    # The state file can have trusted subnets too. Only an empty option overrides them, and needs a restart.
+    # `cluster encrypt` may have saved trusted subnets in the state file. Unsetting the option would leave
+    # them in force, so it is set to the empty value instead, which overrides them.
     ends_trust = "trusted_subnets" in changes and not changes["trusted_subnets"]
     if ends_trust and _has_saved_subnets(session):
         changes = {**changes, "trusted_subnets": ""}
-    with despite_hangup(), interruptible():  # the restart may end the user's own connection
+    with despite_hangup(), interruptible():  # the restart may break the user's SSH connection
         outcome = _store_and_restart(session, changes)
-        if ends_trust and _daemon_trusts_subnets(session):  # an empty option looked like no change
+        # The empty value equals the default, so ``_store_and_restart`` may have seen no need to restart.
+        if ends_trust and _daemon_trusts_subnets(session):
             systemctl.restart()
             return _Outcome.RESTARTED
         return outcome
@@ -242,7 +250,7 @@ def _daemon_trusts_subnets(session: Session) -> bool:
 
 
 def _store_and_restart(session: Session, changes: Mapping[str, Value | None]) -> _Outcome:
-    """Store the changes, and restart the service unless it runs with them."""
+    """Store the changes, and restart the service, unless it is stopped or already runs with these values."""
     if not path_exists(systemctl.SYSTEMD) or _is_run_by_hand(session):
         raise UserError(
             "no service runs the daemon, so it would ignore this; give the option to the command that starts"
@@ -255,12 +263,12 @@ def _store_and_restart(session: Session, changes: Mapping[str, Value | None]) ->
     is_stored = _changes_nothing(changes, before) and has_same_fields
     if not is_stored:
         service_settings.change_settings(changed_variables(before, changes))
-    # Ask after the write, which a daemon that is already starting may have missed. Ask for "starting" before
-    # "active", so that a service that goes from one to the other is seen.
+    # Check the service only after the write, because a daemon that is starting may have read the old file.
+    # Check "starting" before "active", so that a service is not missed as it goes from one to the other.
     is_starting = systemctl.is_starting()
     if not (is_starting or systemctl.is_active()):
         return _Outcome.UNCHANGED if is_stored else _Outcome.FOR_NEXT_START
-    # The file may have been edited since the daemon started.
+    # Compare with the variables of the running daemon, because the file may have been edited since its start.
     if not is_starting and _changes_nothing(changes, service_settings.variables_in_use(session) or before):
         return _Outcome.UNCHANGED if is_stored else _Outcome.SAVED
     _restart_or_restore(before)
@@ -268,7 +276,7 @@ def _store_and_restart(session: Session, changes: Mapping[str, Value | None]) ->
 
 
 def _restart_or_restore(before: Mapping[str, str]) -> None:
-    """Restart the service. If that fails or is interrupted, restart it with the former variables."""
+    """Restart the service. If that fails or is interrupted, restart it with the variables ``before``."""
     try:
         systemctl.restart()
     except KeyboardInterrupt:

@@ -1,9 +1,9 @@
-"""``weave launch`` under systemd: runs the daemon as the service, which returns at boot like Weave Net's
-router.
+"""``weave launch`` under systemd: runs the daemon as tulle's service.
 
-The launch's peers, flags and password become settings of the service. As with Weave Net, each launch replaces
-the previous launch, so ``LAUNCHED`` lists the settings that it has made. Those of ``tulle join`` and ``tulle
-set`` stay, unless a flag replaces them.
+The service starts again at boot, as Weave Net's router does. The launch's peers, flags and password become
+settings of the service. As with Weave Net, each launch replaces the previous launch, so the variable
+``LAUNCHED`` lists the settings that the last launch has made. Settings from ``tulle join`` and ``tulle set``
+stay, unless a flag replaces them.
 """
 
 import os
@@ -36,19 +36,21 @@ from tulle.host.system.paths import path_exists
 
 _FIELDS = {"peers", *(flag.field for flag in FLAGS)}
 _PATHS = ("resolv_conf", "tlscacert", "tlscert", "tlskey")
-"""Flags that may be relative to the script's directory."""
+"""Flags whose path may be relative to the script's working directory, so it is made absolute."""
 _EXCLUDED_BY = {
     "password": ("password_file", "invitation"),
     "invitation": ("password", "password_file"),
     "peers": ("resume",),
     "resume": ("peers",),
 }
+"""For each flag, the stored settings that conflict with it, and that a launch with this flag removes."""
 
 
 def launch_service(session: Session, flags: Mapping[str, Any], options: LaunchOptions, at_boot: bool) -> bool:
     """Start the service, or restart it if the launch changes a setting. Returns whether it did either.
 
-    ``flags``: what the script has given, and ``options`` the same after parsing. Raises UserError.
+    ``flags``: what the script has given. ``options``: the same after parsing. ``at_boot``: enable the
+    service. Raises UserError.
     """
     before, is_running = service_settings.variables(), service.runs_daemon(session)
     stored = _options(before)
@@ -56,8 +58,9 @@ def launch_service(session: Session, flags: Mapping[str, Any], options: LaunchOp
     if "http_addr" in flags or "proxy_listen" in flags:  # Weave Net needs no option to open these
         wanted["insecure_listeners"] = "1"
     sets_password = "password" in (*wanted, *launched_fields(before))
+    # A launch cannot change the password of a running host. It can only confirm the daemon's password file.
     if is_running and sets_password and wanted.get("password") != stored.get("password"):
-        if wanted.pop("password", None) is not None:  # if it is right, the daemon has it in its password file
+        if wanted.pop("password", None) is not None:
             require_same_cluster(session, {}, password=options.password)
         if "password" in stored and not path_exists(Path(session.state_dir, "password")):
             raise UserError(
@@ -68,6 +71,7 @@ def launch_service(session: Session, flags: Mapping[str, Any], options: LaunchOp
     if not is_running:
         changes = {**_first_settings(session, stored), **changes}
     variables = changed_variables(before, changes)
+    # A flag that only repeats a setting of `tulle join` or `tulle set` does not make it the launch's.
     launched = wanted.keys() & {*changes, *launched_fields(before)}
     variables[LAUNCHED] = ",".join(sorted(launched)) or None
     if is_running and not changes:
@@ -86,7 +90,7 @@ def launch_service(session: Session, flags: Mapping[str, Any], options: LaunchOp
 
 
 def _options(variables: Mapping[str, str]) -> dict[str, Value]:
-    """The settings by field, including the two that are no flags of the daemon."""
+    """The stored options by field, plus ``peers`` and ``password_file``, which are not in ``FLAGS``."""
     others: dict[str, Value] = {
         "peers": split_list(variables.get("TULLE_PEERS", "")),
         "password_file": variables.get("TULLE_PASSWORD_FILE", ""),
@@ -107,7 +111,11 @@ def _as_setting(field: str, value: Any, options: LaunchOptions) -> Value:
 def _changes(
     stored: Mapping[str, Value], launched: tuple[str, ...], wanted: Mapping[str, Value]
 ) -> dict[str, Value | None]:
-    """The settings to write, or to remove (None), so that this launch replaces the previous launch."""
+    """The settings to write, or to remove (None), so that this launch replaces the previous launch.
+
+    ``stored``: the current settings. ``launched``: the fields that the previous launch has set. ``wanted``:
+    the settings of this launch.
+    """
     replaced = {*launched, *(other for field in wanted for other in _EXCLUDED_BY.get(field, ()))}
     removed: dict[str, Value | None] = dict.fromkeys(replaced & stored.keys() - wanted.keys())
     return removed | {
@@ -118,7 +126,10 @@ def _changes(
 
 
 def _first_settings(session: Session, stored: Mapping[str, Value]) -> dict[str, Value]:
-    """Weave Net's defaults, unless the service has run on this host: it keeps the names that it has."""
+    """Weave Net's defaults for the options that are not stored yet.
+
+    Empty if the service has already run on this host with its configured bridge: it then keeps its names.
+    """
     if saved_bridge(stored_records(session)) == stored.get("bridge", LaunchOptions().bridge):
         return {}
     defaults = {**WEAVE_NAMES, "dns_domain": session.personality.domain, "weave_net_peers": "allow"}
@@ -128,7 +139,7 @@ def _first_settings(session: Session, stored: Mapping[str, Value]) -> dict[str, 
 def _start(
     session: Session, before: Mapping[str, str], variables: Mapping[str, str | None], at_boot: bool
 ) -> None:
-    """Start the service with these changes. After an error, it has its former settings and state."""
+    """Start the service with these changed variables. After an error, restore its settings and its state."""
     was_enabled, was_active = systemctl.is_enabled(), systemctl.is_active()
     try:
         service_settings.change_settings(variables)
@@ -136,7 +147,7 @@ def _start(
         if not at_boot:
             systemctl.set_enabled(False)
     except BaseException:
-        if systemctl.is_enabled() and not was_enabled:  # first: it must not start without the password
+        if systemctl.is_enabled() and not was_enabled:  # first: it must not boot without the password
             systemctl.set_enabled(False)
         systemctl.stop()
         service_settings.restore_settings(before)
