@@ -1,16 +1,22 @@
-"""Manages the systemd service for the commands.
+"""Manages tulle's systemd service on behalf of the commands.
 
-``service`` installs and removes it, with ``systemctl`` and ``service_units``. ``service_settings`` writes
-/etc/default/tulle, ``settings_file`` reads it, and ``service_options`` translates its variables.
-``service_failure``, ``stored_state`` and ``forgotten_peers`` deal with a daemon that is down or restarts.
+- ``service`` installs and removes the service. It uses ``systemctl`` and ``service_units``.
+- The service's *settings* are environment variables in /etc/default/tulle. ``service_settings`` reads and
+  changes that file, ``settings_file`` parses it and finds mistakes, and ``service_options`` translates
+  between its variables and the daemon's options.
+- ``service_failure`` asks systemd why the daemon is down, and ``stored_state`` reads the state without a
+  daemon. ``forgotten_peers`` undoes ``host forget`` after a start.
 """
 
 from collections.abc import Mapping
 
 
 def change_settings(changes: Mapping[str, str | None]) -> None:
-    """Set variables of the service; None removes one. ``host add`` of every version calls this over SSH."""
-    # Imported late, because each command that needs one module of this package would pay for it.
+    """Set variables of the service; None removes one.
+
+    ``host add`` of every version imports this function over SSH, so it must stay here.
+    """
+    # Imported late, or it would slow down every command that imports any module of this package.
     from tulle.cli.service.service_settings import change_settings
 
     change_settings(changes)

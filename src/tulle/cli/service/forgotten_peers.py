@@ -1,6 +1,7 @@
 """Undoes ``host forget`` for addresses that the user specifies again in a command that starts the daemon.
 
-The daemon cannot tell such a start from a restart with the same peers.
+The daemon keeps ignoring a forgotten address, because it cannot tell such a start from a plain restart with
+the same peers. So the command sends these addresses to the daemon again, as ``host connect`` does.
 """
 
 from collections.abc import Sequence
@@ -14,7 +15,7 @@ def targets(client: Client) -> list[str]:
 
 
 def connect_forgotten(client: Client, peers: Sequence[str]) -> None:
-    """Raises UserError."""
+    """Make the running daemon connect to those ``peers`` that are not among its targets. Raises UserError."""
     if not peers or not client.is_running():
         return
     known = targets(client)

@@ -3,9 +3,12 @@
 The Debian package contains the units. For other installations (pipx, uv, a virtual environment), ``install``
 writes them to /etc/systemd/system, with the executable's path.
 
-A machine can have further daemons, started by hand or by another installation. ``manages`` tells whether a
-command's socket is the service's, ``runs_daemon`` whether the service has also started the daemon there, and
-``is_own_process`` whether a process belongs to this installation.
+A machine can also have daemons that a user or another installation of tulle has started. Three functions tell
+them apart:
+
+- ``manages``: the command's control socket is the service's.
+- ``runs_daemon``: in addition, the service has started the daemon on that socket.
+- ``is_own_process``: a daemon's process belongs to this installation.
 """
 
 import os
@@ -37,7 +40,7 @@ from tulle.kubernetes_remedies import DAEMON_PODS
 PACKAGED = Path("/usr/bin/tulle")
 WRITTEN_UNITS = Path("/etc/systemd/system")
 _DOCKER_RESPONDER = "tulle-docker.socket"
-"""Responds to Docker while the daemon is not running."""
+"""The unit that responds to Docker's calls to tulle's driver while the daemon is not running."""
 _PROGRAM = re.compile(r"^ExecStart=(/usr/bin/env tulle|\S+)", re.MULTILINE)
 _LAUNCHER = re.compile(r"^ExecStart=.*?(/\S+) (?:launch|daemon run)\b", re.MULTILINE)
 """Finds the executable in a unit. An administrator may have put a wrapper such as ``nice`` before it."""
@@ -63,9 +66,10 @@ def install(
     shared: Mapping[str, str | None],
     unauthenticated: bool = False,
 ) -> None:
-    """Store these settings, and start or restart the service, now and at boot. Raises UserError.
+    """Store these settings, enable the service at boot, and start or restart it. Raises UserError.
 
-    ``unauthenticated`` applies to this start only, so that it does not outlast a ``cluster leave``.
+    ``shared``: further flags of the daemon, by field; None means not given. ``unauthenticated`` applies to
+    this start only. If it were stored, the host would start unauthenticated again after ``cluster leave``.
     """
     import asyncio
 
@@ -111,7 +115,8 @@ def install(
     has_docker = systemctl.run("cat", "docker.service").returncode == 0
     if has_docker and not systemctl.is_masked(_DOCKER_RESPONDER):
         systemctl.run("reset-failed", "tulle-docker.*")
-        if installed is None:  # a unit whose file was removed stays active, but has lost its sockets
+        # The responder may still be active although its unit file was removed. It has then lost its sockets.
+        if installed is None:
             systemctl.must("try-restart", _DOCKER_RESPONDER)
         systemctl.must("enable", "--quiet", "--now", _DOCKER_RESPONDER)
     systemctl.set_enabled(True)
@@ -132,7 +137,10 @@ def _without_credentials() -> Generator[None]:
 
 
 def _refuse_other_installation(session: Session, program: str, installed: str | None) -> None:
-    """Raise UserError if the service, or the running daemon, is not for this ``program`` to replace."""
+    """Raise UserError if the service or the running daemon belongs to something that must not be replaced.
+
+    ``program`` is this executable, and ``installed`` the executable in the existing unit, if any.
+    """
     starts_other_program = installed not in (None, program)
     if starts_other_program and os.path.exists(str(installed)) and systemctl.is_in_use():
         raise UserError(
@@ -161,7 +169,7 @@ def adopt_settings(session: Session) -> None:
     if os.geteuid() or not manages(session):
         return  # not root, or meant for another daemon
     if session.client.is_running() and not runs_daemon(session):
-        return
+        return  # the service has not started the running daemon
     variables = service_settings.effective_variables()
     if "socket" not in session.given:
         session.socket = configured_path(variables, "socket") or session.socket
@@ -173,15 +181,17 @@ def adopt_settings(session: Session) -> None:
 
 
 def state_dir_of(session: Session) -> str:
+    """The state directory in the service's settings, or else the session's."""
     return _configured("state_dir") or session.state_dir
 
 
 def _configured(field: str) -> str:
+    """The service's ``socket`` or ``state_dir``; "" if its settings have none."""
     return configured_path(service_settings.effective_variables(), field)
 
 
 def lost_state(state_dir: str) -> str:
-    """Why ``up`` and ``init`` refuse a host of an encrypted cluster whose state is gone."""
+    """The error text for a host of an encrypted cluster that has lost its state."""
     return (
         f"this host belongs to an encrypted cluster, but has lost its state in {state_dir}: `tulle host"
         " invite` on another host prints the command to join it again; `tulle cluster leave` gives it up"
@@ -212,7 +222,7 @@ def shut_down(session: Session) -> int:
 
 
 def note_gwbridge() -> None:
-    """Warn if the stopped daemon has left Docker a bridge that depends on tulle's rules."""
+    """After a stop, warn if Docker's ``docker_gwbridge`` still depends on tulle's firewall rules."""
     from tulle.host.firewall.gwbridge_isolation import removal_warning
 
     if not os.geteuid() and (warning := removal_warning()):
@@ -220,7 +230,7 @@ def note_gwbridge() -> None:
 
 
 def require_no_daemon(session: Session) -> None:
-    """Raise UserError if a daemon with another socket uses this host's interfaces and rules."""
+    """Raise UserError if a daemon with another socket is running, and so uses this host's interfaces."""
     from tulle.api import single_instance
 
     if (running := single_instance.find()) is not None:
@@ -230,7 +240,7 @@ def require_no_daemon(session: Session) -> None:
 
 
 def uninstall() -> None:
-    """Stop the service, and do not start it at boot, unless it belongs to another installation."""
+    """Stop the service, and disable it at boot. Does nothing if it belongs to another installation."""
     from tulle.runtimes.docker.plugin.socket import fail_fast_file
 
     program = _own_executable()
@@ -239,7 +249,8 @@ def uninstall() -> None:
             systemctl.set_enabled(False)
         finally:
             systemctl.stop()
-        # Docker hangs without a driver for its networks, so the responder then stays until the next boot.
+        # If Docker still has tulle networks, it would hang without a driver for them. The responder then
+        # keeps running until the next boot.
         now = [] if fail_fast_file.exists("tulle") else ["--now"]
         systemctl.run("disable", "--quiet", *now, _DOCKER_RESPONDER)
         if program != str(PACKAGED):
@@ -266,7 +277,7 @@ def check_selected(session: Session) -> None:
 
 
 def runs_daemon(session: Session) -> bool:
-    """Whether the selected daemon is the service's, even if the service is still starting or stopping."""
+    """Whether the service runs the session's daemon, even if the service is still starting or stopping."""
     if not manages(session):
         return False
     if systemctl.is_active():
@@ -309,8 +320,10 @@ def need_root(command: str) -> None:
 
 
 def _own_executable() -> str:
-    """The path of this executable. Symbolic links are not resolved, because an upgrade may change their
-    target."""
+    """The path of this executable, for the units.
+
+    Symbolic links are not resolved, because an upgrade may change their target.
+    """
     program = os.path.abspath(sys.argv[0])
     if os.path.basename(program) == WEAVE.command:  # the units need tulle's commands
         program = os.path.join(os.path.dirname(os.path.realpath(program)), TULLE.command)
@@ -339,7 +352,8 @@ def _executable_of_unit() -> str | None:
     unit = systemctl.run("cat", UNIT).stdout
     if match := _LAUNCHER.search(unit):
         return match[1]
-    # An administrator's script hides the executable, but `down` must disable what `up` has enabled.
+    # The unit may start an administrator's script, which hides the executable. Assume that it is this one, so
+    # that `down` disables what `up` has enabled.
     return _own_executable() if _PROGRAM.search(unit) else None
 
 
@@ -354,6 +368,7 @@ def _remove_written_units() -> None:
 
 
 def is_own_process(pid: int) -> bool:
+    """Whether a process runs this installation's Python, outside of any container."""
     try:
         started = Path(f"/proc/{pid}/cmdline").read_bytes().split(b"\0")[0]
     except OSError:

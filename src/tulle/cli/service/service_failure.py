@@ -1,4 +1,4 @@
-"""Asks systemd why no daemon responds, for ``status``."""
+"""Asks systemd why the service's daemon is not running, so that ``tulle status`` can say it."""
 
 import os
 import time
@@ -7,7 +7,8 @@ from tulle.cli.service import service, systemctl
 from tulle.cli.session import Session
 
 ATTEMPT_TIMEOUT = 5.0
-"""Seconds to wait for the result of an automatic restart, during which systemd has no reason."""
+"""Seconds to wait for the result of an automatic restart. While it is in progress, systemd shows no reason.
+"""
 _PAUSE = 0.2
 
 
@@ -37,6 +38,7 @@ def _properties() -> dict[str, str]:
 
 
 def _is_retrying(unit: dict[str, str]) -> bool:
+    """Whether systemd is restarting the failed service, and has no result yet."""
     return unit.get("ActiveState") == "activating" and unit.get("NRestarts", "0") != "0" and not _reason(unit)
 
 

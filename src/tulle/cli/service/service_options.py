@@ -1,7 +1,8 @@
-"""Reads and changes the options of the service among the variables of /etc/default/tulle.
+"""Translates between the daemon's options and the variables in /etc/default/tulle. It does no I/O.
 
-An option can be there twice: as a variable of its own (``TULLE_MTU``), and in ``TULLE_OPTIONS``, which takes
-precedence. A change removes both and writes one, so the last change always takes effect. Everything else in
+An option is identified by its field in ``LaunchOptions``, such as ``mtu``. The file can set it in two ways:
+as a variable of its own (``TULLE_MTU=1300``), and as a flag in ``TULLE_OPTIONS``, which takes precedence. A
+change removes both forms and writes one, so the last change always takes effect. Everything else in
 ``TULLE_OPTIONS`` stays.
 """
 
@@ -17,19 +18,19 @@ from tulle.config.lists import split_list
 from tulle.errors import UserError
 
 Value = str | tuple[str, ...]
-"""The value of an option: several for a repeatable option, and "1" or "0" for a switch."""
+"""The value of an option: a tuple for a repeatable option, and "1" or "0" for a switch."""
 
 LAUNCHED = "TULLE_LAUNCHED"
-"""The variable that lists the fields which ``weave launch`` has set, and its next launch replaces."""
+"""The variable that lists the fields which ``weave launch`` has set. The next launch replaces these."""
 _OPTIONS = "TULLE_OPTIONS"
 _WITH_COMMAS = ("published_ports", "published_addresses")
-"""Lists that are one text in the file and in JSON."""
+"""Repeatable options whose value is one comma-separated text instead of a tuple, in the file and in JSON."""
 _BY_FIELD = {flag.field: flag for flag in FLAGS}
 _BY_SPELLING = {spelling: flag for flag in FLAGS for spelling in (flag.spelling, flag.short) if spelling}
 
 
 class _OptionWords(NamedTuple):
-    """Words of TULLE_OPTIONS that belong together. ``flag`` None: they are not one of FLAGS."""
+    """One option in TULLE_OPTIONS, such as the words ``--mtu 1300``. ``flag`` is None for an unknown word."""
 
     flag: Flag | None
     value: str
@@ -41,7 +42,7 @@ def current_options(variables: Mapping[str, str]) -> dict[str, Value]:
     options: dict[str, Value] = {}
     for flag in FLAGS:
         text = variables.get(_variable(flag.field))
-        # The daemon ignores empty variables, except the one whose default would open ports.
+        # The daemon ignores empty variables, except TULLE_PUBLISHED_PORTS, whose default would open ports.
         if text or (text is not None and flag.field == "published_ports"):
             options[flag.field] = normalized(flag.field, text)
     repeated: dict[str, tuple[str, ...]] = {}
@@ -55,7 +56,7 @@ def current_options(variables: Mapping[str, str]) -> dict[str, Value]:
 
 
 def normalized(field: str, value: Value) -> Value:
-    """The value of an option; a list in the same form, however its items were separated."""
+    """The value of an option in its canonical form, regardless of how list items were separated."""
     if not _BY_FIELD[field].repeatable:
         return value
     return ",".join(split_list(value)) if field in _WITH_COMMAS else split_list(value)
@@ -75,8 +76,10 @@ def configured_path(variables: Mapping[str, str], field: str) -> str:
 def changed_variables(
     variables: Mapping[str, str], changes: Mapping[str, Value | None]
 ) -> dict[str, str | None]:
-    """The variables to write, or to remove (None), for these changes. A change to None restores the
-    default."""
+    """The variables to write so that options get these new values; None removes a variable.
+
+    ``changes`` is keyed by field, and None there restores the option's default.
+    """
     before = list(_parse_option_words(variables))
     kept = [written for written in before if written.flag is None or written.flag.field not in changes]
     words = [word for written in kept for word in written.words]
@@ -84,11 +87,11 @@ def changed_variables(
     for field, value in changes.items():
         text = " ".join(value) if isinstance(value, tuple) else value
         result[_variable(field)] = text or None
-        if text == "":  # an empty variable has no effect, unlike an empty option
+        if text == "":  # an empty variable would be ignored, so write the empty value as a flag
             words += [_BY_FIELD[field].spelling, ""]
     if words != [word for written in before for word in written.words]:
         result[_OPTIONS] = shlex.join(words)
-    if changes.keys() & (launched := launched_fields(variables)):
+    if changes.keys() & (launched := launched_fields(variables)):  # these no longer belong to `weave launch`
         result[LAUNCHED] = ",".join(field for field in launched if field not in changes) or None
     return result
 

@@ -1,4 +1,7 @@
-"""Reads and changes /etc/default/tulle, always atomically and in a form that systemd reads as intended."""
+"""Reads and changes the service's settings file, /etc/default/tulle.
+
+Changes are atomic, and are refused unless systemd would read the result as intended.
+"""
 
 import os
 import shlex
@@ -27,20 +30,20 @@ def variables() -> dict[str, str]:
 
 
 def effective_variables() -> dict[str, str]:
-    """The same with the variables of the unit and its drop-ins, which the file overrides."""
+    """Like ``variables``, plus the variables of the unit and its drop-ins. The file takes precedence."""
     words = shlex.split(systemctl.properties("Environment").get("Environment", ""))
     return dict(word.partition("=")[::2] for word in words) | variables()
 
 
 def has_password(except_file: str = "") -> bool:
-    """Whether the settings give the service a password, or a password file other than this one."""
+    """Whether the settings give the service a password, or a password file other than ``except_file``."""
     stored = variables()
     has_file = configured_path(stored, "password_file") not in ("", except_file)
     return has_file or "password" in current_options(stored)
 
 
 def has_credentials() -> bool:
-    """Whether the settings give the service a password or a join token, or a user has tried to set one."""
+    """Whether the settings have a join token or a password, even a password that systemd ignores."""
     return has_password() or "invitation" in current_options(variables()) or bool(lost(content(), PASSWORD))
 
 
@@ -56,7 +59,10 @@ def variables_in_use(session: Session) -> dict[str, str] | None:
 
 
 def pending_options(session: Session) -> list[str]:
-    """The fields that the service's next start will change, after an edit or a killed ``set``."""
+    """The fields of the options whose stored value differs from the running daemon's.
+
+    That happens if a user has edited the file, or if ``tulle set`` was killed before the restart.
+    """
     if (in_use := variables_in_use(session)) is None:
         return []
     running = _without_credentials(in_use)
@@ -71,7 +77,7 @@ def pending_options(session: Session) -> list[str]:
 
 
 def _without_credentials(environment: Mapping[str, str]) -> dict[str, Value]:
-    """The options except those for a first start, which ``join`` removes from the file without a restart."""
+    """The options in these variables, except credentials, which ``join`` removes without a restart."""
     removed = ("password", "invitation", "unauthenticated")
     return {field: value for field, value in current_options(environment).items() if field not in removed}
 
@@ -87,7 +93,7 @@ def content() -> bytes:
 def change_settings(changes: Mapping[str, str | None]) -> None:
     """Change the settings file atomically, so that a full disk does not destroy it. Raises UserError.
 
-    None removes a setting. Only root can read a new file, or a file that gets a secret.
+    None removes a variable. If the file is new or gets a secret, it becomes readable only by root.
     """
     text = checked_content(changes)
     file = SETTINGS.resolve()
@@ -102,7 +108,7 @@ def change_settings(changes: Mapping[str, str | None]) -> None:
 
 
 def restore_settings(before: Mapping[str, str]) -> None:
-    """Give the settings file these variables again, which ``variables`` has returned earlier."""
+    """Undo all changes since ``variables`` returned ``before``."""
     now = variables()
     if changed := [name for name in {**before, **now} if before.get(name) != now.get(name)]:
         change_settings({name: before.get(name) for name in changed})

@@ -1,6 +1,7 @@
-"""Tells the unit files that tulle has written from an administrator's, which it never replaces or removes.
+"""Tells the systemd unit files that tulle has written from those of an administrator.
 
-Both are in /etc/systemd/system. The first line of a written unit has a checksum of the rest.
+Both kinds are in /etc/systemd/system, and tulle never replaces or removes an administrator's. A unit that
+tulle writes begins with a line that has the checksum of the rest, so an edit makes it the administrator's.
 """
 
 import os
@@ -19,7 +20,10 @@ def with_checksum(unit: bytes) -> bytes:
 
 
 def replaceable(directory: Path, names: Iterable[str], packaged: Path) -> list[str]:
-    """The units that are missing, or as tulle wrote them. ``packaged``: the package's executable."""
+    """The units that tulle may write: those that are missing, or unchanged since tulle wrote them.
+
+    ``packaged``: the path of the executable in tulle's package.
+    """
     is_legacy = _is_legacy(_content(directory / "tulle.service"), packaged)
     return [name for name in sorted(names) if _is_replaceable(directory / name, is_legacy)]
 
@@ -27,14 +31,14 @@ def replaceable(directory: Path, names: Iterable[str], packaged: Path) -> list[s
 def _is_replaceable(file: Path, is_legacy: bool) -> bool:
     content = _content(file)
     if not content:
-        return not os.path.lexists(file)  # a mask is a link or an empty file
+        return not os.path.lexists(file)  # if it exists, it is a link or empty, as when the unit is masked
     return is_legacy or content == with_checksum(content.partition(b"\n")[2])
 
 
 def _is_legacy(service: bytes, packaged: Path) -> bool:
-    """Whether tulle 0.11 or older wrote this unit, which then has no checksum.
+    """Whether tulle 0.11 or older wrote this tulle.service. Those releases added no checksum.
 
-    The package never wrote units, so one that starts the package's executable is an administrator's.
+    The package never wrote units, so a unit that starts the package's executable is an administrator's.
     """
     match = _LAUNCH.search(service)
     if match is None or _HEADER in service:

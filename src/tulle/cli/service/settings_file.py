@@ -1,7 +1,8 @@
-"""Reads the file with the settings of the service, and finds its mistakes.
+"""Parses the service's settings file, /etc/default/tulle, and finds the mistakes in it.
 
-systemd ignores what it does not understand, and reads some things differently from a shell
-(``tulle.environment_file``). ``Settings`` lists these places, so that no setting is lost silently.
+systemd ignores lines that it does not understand, and reads some values differently from a shell
+(``tulle.environment_file``). ``read_settings`` reports each such place, and misspelt variables, so that no
+setting is lost silently.
 """
 
 import difflib
@@ -26,7 +27,7 @@ KNOWN = {
 }
 """The variables that have an effect in this file."""
 _STANDARD = {"NO_PROXY"}
-"""Common variables that only look like an option without its prefix."""
+"""Common variables of other software that look like a tulle option without the prefix ``TULLE_``."""
 
 _OWN_NAME = re.compile(r"TULLE_[A-Z0-9_]+\Z")
 _CREDENTIAL = re.compile("(?<!BY)PASS|TOKEN|INVIT|SECRET|KEY|TLS")
@@ -38,16 +39,21 @@ _CURLY_QUOTES = "\u201c\u201d\u201e\u2018\u2019\u201a\u00ab\u00bb"
 
 PASSWORD = re.compile(r"(?<!by)pass[\w-]*[\s=:]+[\"']?[^\s\"'#]", re.IGNORECASE)
 PEERS = re.compile(r"(?<!net[_-])peers?[\s=:]+[\"']?[^\s\"'#]", re.IGNORECASE)
-"""Attempts to set these, as a variable or in options, with any value. --no-bypass and --weave-net-peers are
-no such attempts."""
+"""``PASSWORD`` and ``PEERS`` match a line in which a user has tried to set that, as a variable or as a flag.
+
+They do not match --no-bypass and --weave-net-peers.
+"""
 
 
 class Problem(NamedTuple):
-    """A place that systemd ignores or reads in an unexpected way. It never holds the value of a setting."""
+    """A place that systemd ignores, or reads in an unexpected way.
+
+    ``text`` never contains a setting's value, which may be a password.
+    """
 
     line: int  # 0: the whole file
     text: str
-    blocks_commands: bool = True
+    blocks_commands: bool = True  # commands refuse to change the file or install the service
 
     def __str__(self) -> str:
         return f"line {self.line}: {self.text}" if self.line else self.text
@@ -62,7 +68,11 @@ class Settings:
 
 
 def lost(data: bytes, wanted: re.Pattern[str]) -> str:
-    """Why a setting like ``wanted`` has no effect, although a user wrote it into the file; else ""."""
+    """If a line matches ``wanted`` (``PASSWORD`` or ``PEERS``) and the file has problems, the likely cause.
+
+    Callers use it for a setting that has no effect. The result is a problem in a matching line, or else the
+    file's first problem; "" if no line matches, or there is no problem.
+    """
     tried = _lines_with(data, wanted)
     if not (tried and (problems := read_settings(data).problems)):
         return ""
@@ -70,17 +80,18 @@ def lost(data: bytes, wanted: re.Pattern[str]) -> str:
 
 
 def is_set(data: bytes, wanted: re.Pattern[str]) -> bool:
-    """Whether a user tried to set something like ``wanted`` in the file, in whatever form."""
+    """Whether a user has tried to set ``wanted`` (``PASSWORD`` or ``PEERS``), even without effect."""
     return bool(_lines_with(data, wanted))
 
 
 def _lines_with(data: bytes, wanted: re.Pattern[str]) -> list[int]:
-    """The numbers of the matching lines that are no comments, even in a UTF-16 file."""
+    """The numbers of the matching lines, except comments. NULs are dropped, so that UTF-16 matches too."""
     lines = enumerate(data.replace(b"\0", b"").decode(errors="replace").split("\n"), 1)
     return [number for number, line in lines if wanted.search(line) and not re.match(r"\W*[#;]", line)]
 
 
 def read_settings(data: bytes) -> Settings:
+    """Parse the file's content as systemd does, and collect at most one problem for each line."""
     settings = Settings()
     if b"\0" in data:
         text = "it is not UTF-8 text, so systemd ignores all of it; save it as UTF-8"
@@ -109,7 +120,7 @@ def read_settings(data: bytes) -> Settings:
             problem = f"{key} is set a second time, and only this one applies; remove one of them"
         if problem:
             settings.problems.append(Problem(line, problem))
-        elif reference := why_unexpanded(key, text):  # it may be in use, and must not keep `up` from working
+        elif reference := why_unexpanded(key, text):  # the literal text may be in use, so `up` must work
             settings.problems.append(Problem(line, reference, blocks_commands=False))
         elif is_of_later_version(key):
             settings.problems.append(_unknown_option(line, key))
@@ -152,10 +163,11 @@ def _why_unexpected(key: str, value: str) -> str:
 
 def why_unexpanded(key: str, value: str) -> str:
     """What is wrong with a variable that refers to another variable or a command; "" if it does not."""
-    has_own_syntax = key.startswith("TULLE_HOSTNAME_") or "-hostname-" in value  # ${name} is a group there
+    # In the proxy's --hostname-* options, ${name} refers to a group of a regular expression.
+    has_own_syntax = key.startswith("TULLE_HOSTNAME_") or "-hostname-" in value
     if has_own_syntax or not is_unexpanded(value):
         return ""
-    # The cluster's hosts may share that text as their password.
+    # The unexpanded text may already be the cluster's password, so the user must not simply correct it.
     remedy = "remove it after `tulle cluster rotate`" if key == "TULLE_PASSWORD" else "write the value itself"
     return f"{key} refers to a variable or a command, which nothing expands; {remedy}"
 
@@ -163,7 +175,8 @@ def why_unexpanded(key: str, value: str) -> str:
 def is_of_later_version(key: str) -> bool:
     """Whether a variable is probably an option that a later version stored before a downgrade.
 
-    It is not if it resembles a known option or a credential: ignoring those could weaken security.
+    Such a variable is ignored with a warning. A name that resembles a known option or a credential does not
+    qualify: it may be a typo, and ignoring it could weaken security.
     """
     if _OWN_NAME.match(key) is None or _CREDENTIAL.search(key):
         return False
@@ -190,5 +203,8 @@ def _misspelt(key: str) -> str:
 
 
 def _shown(names: Iterable[str]) -> str:
-    """The correct form of an assignment. It repeats only a known name: other words may be a password."""
+    """``NAME=VALUE`` for a message, with the first of ``names`` that is a known variable.
+
+    Any other word is not shown, because it may be a password.
+    """
     return next((f"{name}=VALUE" for name in names if name in KNOWN), "NAME=VALUE")

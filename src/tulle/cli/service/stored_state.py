@@ -9,7 +9,7 @@ from tulle.host.state.store import STATE_FILE, Record, connect_existing, read_re
 
 
 def stored_records(session: Session) -> list[Record]:
-    """Empty if the state is missing or cannot be read."""
+    """All records in the state file; empty if the file is missing or cannot be read."""
     try:
         with closing(connect_existing(Path(session.state_dir, STATE_FILE))) as connection:
             return read_records(connection)

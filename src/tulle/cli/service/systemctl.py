@@ -10,6 +10,7 @@ SYSTEMD = Path("/run/systemd/system")
 """Exists if systemd runs."""
 UNIT = "tulle.service"
 AT_BOOT = Path("/etc/systemd/system/multi-user.target.wants", UNIT)
+"""The link that exists while the service is enabled."""
 
 
 def stop() -> None:
@@ -27,7 +28,8 @@ def restart() -> None:
 def set_enabled(enabled: bool) -> None:
     """Set whether the service starts at boot; it is neither started nor stopped. Raises UserError.
 
-    The change is synced to disk, which systemd does not do, because callers go on to delete the password.
+    systemd does not sync the change to disk, so this function does. Callers delete the password next, and
+    after a power loss the service must not start without it.
     """
     from tulle.host.state.atomic_files import sync_directory
 
@@ -43,7 +45,7 @@ def is_enabled() -> bool:
 
 
 def is_active() -> bool:
-    """Whether the service has finished starting. Its daemon reads the settings, and responds, earlier."""
+    """Whether the service has finished starting. The daemon reads its settings and responds before that."""
     return path_exists(SYSTEMD) and not run("is-active", "--quiet", UNIT).returncode
 
 
@@ -53,7 +55,10 @@ def is_starting() -> bool:
 
 
 def is_in_use() -> bool:
-    """Whether the service runs or will. The units of an installed package are always there."""
+    """Whether the service is running, starting or enabled.
+
+    That its unit exists would prove nothing, because the package always installs the units.
+    """
     return is_starting() or is_active() or is_enabled()
 
 
