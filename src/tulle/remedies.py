@@ -39,7 +39,10 @@ def network_created_twice(where: str) -> str:
 
 
 def network_changed(where: str) -> str:
-    """For containers that still use the previous definition of a changed network. ``where`` is as above."""
+    """For containers that still use the previous definition of a changed network.
+
+    ``where`` says where these containers run, such as "on h2" or "there".
+    """
     return f"run `docker compose up -d --force-recreate` with the changed file {where}"
 
 

@@ -1,4 +1,4 @@
-"""Runs one command line.
+"""Runs one command line with click, and turns every exception into one line of text and an exit status.
 
 Exit status 0: success; 1: the command failed; 2: wrong arguments; 130: interrupted.
 """
@@ -56,8 +56,9 @@ def run(personality: Personality, arguments: Sequence[str]) -> int:
 
 
 def failed(name: str, error: OSError) -> int:
-    """Report an OS error, even if writing the output failed; returns the exit status."""
-    if sys.stdout is not None and error.filename is None:  # the rest of the output would fail at exit
+    """Report an OSError, which may come from writing the output itself. Returns the exit status."""
+    # An error without a file name may come from standard output. Its flush at exit would then fail again.
+    if sys.stdout is not None and error.filename is None:
         discard(sys.stdout)
     if isinstance(error, BrokenPipeError):
         return CANNOT
@@ -65,13 +66,17 @@ def failed(name: str, error: OSError) -> int:
 
 
 def _typed_command(ctx: click.Context) -> str:
-    """The command that the user typed, without the implementations that it has invoked."""
+    """The command that the user typed, even if the error is from another command that it has invoked."""
     while ctx.parent is not None and not isinstance(ctx.parent.command, click.Group):
         ctx = ctx.parent
     return ctx.command_path
 
 
 def _fail(where: str, text: str, status: int) -> int:
+    """Print the error after the command's name (``where``), and return ``status``.
+
+    Under systemd, the line gets the journal's priority for errors, and systemd is told the reason.
+    """
     text = escape_lines(JOIN_TOKEN.sub("(a join token)", text))
     line = f"{where}: {text}"
     if "JOURNAL_STREAM" in os.environ:

@@ -16,9 +16,9 @@ Completer = Callable[[click.Context, click.Parameter, str], list[str]]
 
 NAMESPACES = "/run/netns"
 TIMEOUT = 2.0
-"""Seconds for which a hanging daemon may block the shell."""
+"""Seconds to wait for the daemon, so that a hung daemon does not block the shell."""
 _PLAIN_WORD = re.compile(r"[\w.:/\[\]%@+-]+", re.ASCII)
-"""Other hosts choose the names, and bash inserts them into the command line without quoting."""
+"""Only such words are offered: other hosts choose the names, and bash inserts them without quoting."""
 
 BASH = """\
 %(complete_func)s() {
@@ -40,8 +40,11 @@ BASH = """\
 }
 complete -o nosort -F %(complete_func)s %(prog_name)s
 """
-"""Click's script, adapted for words with colons, such as containers and peers. Bash splits them. So the words
-are taken from the complete line, and only the part after the last colon is returned."""
+"""Click's script for bash, adapted to words with colons, such as ``netns:web`` or a peer ID.
+
+Bash splits words at colons. So this script takes the words from the complete line instead, and returns only
+the part of each completion after the last colon that was typed.
+"""
 
 
 @click.command()
@@ -65,12 +68,12 @@ def completion(ctx: click.Context, shell: str) -> None:
 
 
 def _completer(words_of: Callable[[Session], Iterable[str]]) -> Completer:
-    """A click callback that offers the words which the daemon knows; none if it does not respond."""
+    """A click callback that offers the words from ``words_of``, which usually asks the daemon."""
 
     def complete(ctx: click.Context, _param: click.Parameter, incomplete: str) -> list[str]:
         session = ctx.find_object(Session)
         found: set[str] = set()
-        with suppress(UserError):  # a shell has no place for an error, and the words so far are still valid
+        with suppress(UserError):  # completion cannot show an error, so offer the words found until then
             for word in words_of(session) if session is not None else ():
                 found.add(word)
         return sorted(word for word in found if _PLAIN_WORD.fullmatch(word) and word.startswith(incomplete))
@@ -94,7 +97,7 @@ def _containers(session: Session) -> Iterator[str]:
 
 
 def _dns_names(session: Session) -> Iterator[str]:
-    """The names on all hosts."""
+    """The DNS names on all hosts."""
     from tulle.names.catalog import resolvable
     from tulle.names.short_names import short_name
 
@@ -104,7 +107,7 @@ def _dns_names(session: Session) -> Iterator[str]:
 
 
 def _with_short_form(name: str) -> tuple[str, str]:
-    """``db.shop_default`` and ``db``."""
+    """A name with and without its last label, such as ``db.shop_default`` and ``db``."""
     return name, name.rpartition(".")[0] or name
 
 
@@ -123,7 +126,7 @@ def _networks(session: Session) -> Iterator[str]:
 
 
 def _listed(path: str, key: str, field: str) -> Completer:
-    """Offers one field of the objects that a route lists."""
+    """A callback that GETs ``path``, and offers ``row[field]`` for each row in the response's ``key``."""
     return _completer(lambda session: (row[field] for row in _get(session, path)[key]))
 
 
@@ -151,7 +154,7 @@ def complete_problem_codes(ctx: click.Context, param: click.Parameter, incomplet
 
 
 def complete_commands(ctx: click.Context, _param: click.Parameter, incomplete: str) -> list[str]:
-    """The next word after ``help``."""
+    """Offer the next word of a command's name after ``tulle help``."""
     root = ctx.find_root()
     command: click.Command | None = root.command
     for word in ctx.params.get("words") or ():

@@ -1,7 +1,7 @@
-"""Starts the daemon as a process.
+"""Starts the daemon's process for ``daemon run``: in the background, or in place of this process.
 
-The process is ``python -m tulle.daemon``, which reads its flags from standard input. So the password is
-neither in its arguments nor in its environment.
+The process is ``python -m tulle.daemon``. It reads its flags as JSON from standard input, so that the
+password is neither in its arguments nor in its environment.
 """
 
 import json
@@ -19,21 +19,22 @@ from tulle.errors import UserError
 from tulle.host.system.system_calls import memfd_create
 
 TIMEOUT = 30.0
-"""Seconds for which ``launch`` waits until the daemon is ready."""
+"""Seconds to wait until the daemon is ready."""
 
 _POLL = 0.02
 
 
 def arguments(socket: str) -> list[str]:
-    """The command line of a daemon. It has the socket to distinguish daemons in process lists."""
+    """The command line of a daemon. It ends with the control socket, which tells several daemons apart."""
     return [sys.executable, "-P", "-m", "tulle.daemon", socket]
 
 
 def start_daemon(flags: Mapping[str, Any], client: Client, log: str, secret: str, warn: bool = True) -> None:
-    """Start the daemon in the background, wait until it is ready, and with ``warn`` print its warnings.
+    """Start the daemon in the background, and wait until it is ready.
 
-    ``secret`` is an environment variable that it does not inherit. Raises UserError with the daemon's message
-    if it exits.
+    ``log``: the path of its log file. ``secret``: the name of an environment variable that the daemon must
+    not inherit. ``warn``: print the daemon's warnings. If the daemon exits, raises UserError with its
+    message.
     """
     with _open_log(log) as log_file:
         child = subprocess.Popen(
@@ -50,7 +51,8 @@ def start_daemon(flags: Mapping[str, Any], client: Client, log: str, secret: str
         child.stdin.write(json.dumps({"flags": dict(flags), "background": True}).encode())
         child.stdin.close()
         try:
-            for number in (signal.SIGTERM, signal.SIGHUP):  # like Ctrl-C: a timeout, or a closed terminal
+            # Treat a caller's timeout (SIGTERM) and a closed terminal (SIGHUP) like Ctrl-C.
+            for number in (signal.SIGTERM, signal.SIGHUP):
                 if signal.getsignal(number) is signal.SIG_DFL:
                     signal.signal(number, signal.default_int_handler)
             _wait_ready(child, client, log)
@@ -62,7 +64,7 @@ def start_daemon(flags: Mapping[str, Any], client: Client, log: str, secret: str
 
 
 def _interrupt(child: subprocess.Popen[bytes]) -> None:
-    """Stop the daemon after ``launch`` was interrupted. It undoes what it has done so far."""
+    """Stop a starting daemon, because this command was interrupted. The daemon undoes its start."""
     child.send_signal(signal.SIGINT)
     try:
         child.wait(TIMEOUT)
@@ -90,11 +92,11 @@ def exec_daemon(flags: Mapping[str, Any], socket: str, secret: str) -> NoReturn:
 
 
 def _environment(secret: str) -> dict[str, str]:
-    """The environment without the secret, and without the certificates of this machine.
+    """The daemon's environment: without the variable ``secret``, and without this machine's CA certificates.
 
-    ``aiohttp`` reads them all when it is imported (``_SSL_CONTEXT_VERIFIED`` in aiohttp 3.14's connector.py),
-    which is a fifth of the daemon's start time. The daemon does not need them, as the API proxy has its own
-    options for certificates.
+    ``aiohttp`` reads all CA certificates when it is imported (``_SSL_CONTEXT_VERIFIED`` in aiohttp 3.14's
+    connector.py), which takes a fifth of the daemon's start time. The daemon does not need them, because the
+    Docker API proxy has its own options for certificates.
     """
     inherited = {name: value for name, value in os.environ.items() if name != secret}
     return inherited | {"SSL_CERT_FILE": os.devnull}
@@ -117,7 +119,7 @@ def _wait_ready(child: subprocess.Popen[bytes], client: Client, log: str) -> Non
         if child.poll() is not None:
             raise UserError(_final_message(child, log))
         try:
-            if client.pid() == child.pid:  # and not another daemon that was launched at the same time
+            if client.pid() == child.pid:  # otherwise another daemon, started concurrently, has the socket
                 client.get("status")
                 _detach(child)
                 return
@@ -134,11 +136,12 @@ def _wait_ready(child: subprocess.Popen[bytes], client: Client, log: str) -> Non
 
 
 def _detach(child: subprocess.Popen[bytes]) -> None:
-    """Let the daemon outlive this process. A return code keeps ``subprocess`` from warning about that."""
+    """Let the daemon outlive this process. The fake return code prevents a warning from ``subprocess``."""
     child.returncode = 0
 
 
 def _final_message(child: subprocess.Popen[bytes], log: str) -> str:
+    """Why the daemon has exited. It writes that to its standard output."""
     assert child.stdout is not None
     words = child.stdout.read().decode(errors="replace").strip()
     return words or f"the daemon exited with status {child.returncode}; its log is {log}"

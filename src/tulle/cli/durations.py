@@ -14,7 +14,7 @@ def seconds_of(text: str) -> int | None:
 
 
 def parse_duration(text: str) -> int:
-    """The same for a duration that is required and not zero. Raises UserError."""
+    """Like ``seconds_of``, but raises UserError for invalid text and for a duration of zero."""
     if not (seconds := seconds_of(text)):
         raise UserError(f"{text[:40]!r} is not a duration; write it like 90s, 30m, 1h or 7d")
     return seconds

@@ -1,7 +1,8 @@
-"""Handles Ctrl-C, SIGTERM and a closed terminal in commands with several steps, so that they undo or finish
-their steps instead of dying in between.
+"""Signal handling for commands with several steps, which must not die between two steps.
 
-After SIGKILL neither is possible, so the order of the steps must be safe too.
+With these context managers, a command undoes or finishes its steps after Ctrl-C, SIGTERM or a closed terminal
+(SIGHUP). SIGKILL cannot be handled, so a command must also order its steps so that stopping after any is
+safe.
 """
 
 import signal
@@ -12,7 +13,10 @@ _SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 
 
 def interruptible() -> AbstractContextManager[None]:
-    """In the block, SIGHUP and SIGTERM act like Ctrl-C. Further signals are ignored, for the undoing."""
+    """In the block, SIGHUP and SIGTERM raise KeyboardInterrupt, like Ctrl-C.
+
+    After the first signal, all three are ignored, so that the command can undo its steps undisturbed.
+    """
 
     def interrupt(_number: int, _frame: object) -> None:
         for number in _SIGNALS:

@@ -1,6 +1,7 @@
 """The entry point of the command line.
 
-The other modules are imported where Ctrl-C is handled, because importing them takes most of the start time.
+Importing the other modules takes most of a command's start time. So they are imported inside ``main``, where
+a Ctrl-C during the import is caught.
 """
 
 import gc
@@ -15,7 +16,7 @@ def main() -> None:
     """Run the command line of this process, and exit."""
     try:
         _fill_closed_descriptors()
-        gc.disable()  # imports leave no garbage, and looking for it takes a sixth of the start time
+        gc.disable()  # imports leave no garbage, but collections would take a sixth of the start time
         for stream in (sys.stdout, sys.stderr):
             if hasattr(stream, "reconfigure"):
                 stream.reconfigure(errors="backslashreplace")
@@ -35,7 +36,7 @@ def main() -> None:
 
 
 def _fill_closed_descriptors() -> None:
-    """Open /dev/null for closed standard streams, so that no socket gets their numbers."""
+    """Open /dev/null in place of any closed standard stream, so that no socket gets descriptor 0, 1 or 2."""
     while (descriptor := os.open(os.devnull, os.O_RDWR)) <= _STDERR:
         pass
     os.close(descriptor)

@@ -1,4 +1,4 @@
-"""Suggests tulle commands for words that users know from other tools."""
+"""Makes usage errors helpful: suggests the right command or option for a typo, or for another tool's word."""
 
 import difflib
 from collections.abc import Mapping
@@ -10,10 +10,11 @@ from tulle.cli.flags import FLAGS
 from tulle.cli.weave.commands import RENAMED
 
 MAX_OPTIONS = 8
-"""Maximum number of options listed in an error."""
+"""The error for an unknown option lists the valid options only if there are at most this many."""
 _MIN_SIMILARITY = 0.65
-"""From 0 to 1. It accepts two swapped letters in `dns`, but not `report` for `restore`."""
+"""difflib's cutoff for suggestions. It suggests `dns` for `dsn`, but not `report` for `restore`."""
 _NEGATIONS = ("un", "de", "dis", "no")
+"""Prefixes that make a word the opposite of a similar command, which must then not be suggested."""
 _SUCCESSORS = RENAMED | {
     "disable": "down",
     "lock": "cluster encrypt",
@@ -24,7 +25,7 @@ _SUCCESSORS = RENAMED | {
     "revoke": "host revoke",
     "invite": "host invite",
 }
-"""Verbs that users type without their noun, and Weave Net's words."""
+"""The tulle command for each of Weave Net's words, and for verbs that users type without their noun."""
 _STATUS_VIEWS = "targets connections ipam groups members"
 
 
@@ -74,13 +75,13 @@ INSTEAD = _table(
     | {"peers": "`tulle host ls` lists the hosts"}
     | {word: f"use `tulle {command}`" for word, command in _SUCCESSORS.items()}
 )
-"""Suggestions for words that are not commands."""
+"""For words that are not commands, what the error tells the user to run instead."""
 
 
 def unknown_command(
     ctx: click.Context, word: str, advice: Mapping[str, str], listed: Mapping[str, Entry | Noun]
 ) -> click.UsageError:
-    """The error for a word that is not a command. ``advice``: what to use instead of some words."""
+    """The error for a word that is not a command. ``advice`` is a table like ``INSTEAD``."""
     text = f"there is no command {word!r}"
     if word.lower() in advice:
         text += f": {advice[word.lower()]}"
@@ -92,7 +93,11 @@ def unknown_command(
 
 
 def _suggestion(word: str, listed: Mapping[str, Entry | Noun]) -> str:
-    """The most similar command, or "". Users run it without thinking, so it must be safe to try."""
+    """The most similar command, or "".
+
+    Users run a suggestion without thinking, so a disruptive command is never suggested, nor the word's
+    opposite.
+    """
     for name in difflib.get_close_matches(word, listed, 1, _MIN_SIMILARITY):
         entry = listed[name]
         is_opposite = word.startswith(_NEGATIONS) and word[:1] != name[:1]
@@ -112,7 +117,7 @@ def excess(ctx: click.Context, word: str) -> click.UsageError:
 
 
 def _fits(option: click.Option, word: str, ctx: click.Context) -> bool:
-    """Whether this is a value of the option. Options that take any text are ignored."""
+    """Whether the word is a valid value of the option. False for options that accept any text."""
     if isinstance(option.type, click.types.StringParamType | click.Path):
         return False
     try:
@@ -123,7 +128,7 @@ def _fits(option: click.Option, word: str, ctx: click.Context) -> bool:
 
 
 def _option_hint(ctx: click.Context, option: str) -> str:
-    """Where an option belongs that users of other tools give to this command; "" if that is not known."""
+    """Advice for an unknown option that users know from other tools or commands; "" if there is none."""
     if ctx.info_name in ("up", "init", "join"):
         if option in ("--authkey", "--auth-key", "--setup-key", "--token", "--invitation"):
             return "`tulle join --invitation TOKEN ADDRESS` uses a join token"
@@ -144,7 +149,7 @@ def _option_hint(ctx: click.Context, option: str) -> str:
 
 
 def explained(error: click.UsageError) -> str:
-    """The text of an error, with what the command takes if something was missing or unknown."""
+    """The text of a usage error, with a hint if an argument is missing or an option is unknown."""
     text, ctx = error.format_message().removesuffix("."), error.ctx
     if ctx is None:
         return text

@@ -1,4 +1,4 @@
-"""Reads the password from the first line of a file."""
+"""Reads the cluster's password from the first line of a file, and warns of typical mistakes in it."""
 
 from tulle.cli.session import note
 from tulle.errors import UserError
@@ -6,7 +6,7 @@ from tulle.membership.weak_password import new_password, why_guessable
 from tulle.text import INVISIBLE, decode
 
 MAX_SIZE = 64 * 1024
-"""Maximum number of bytes. A larger file was probably specified by mistake."""
+"""The maximum size of the file in bytes. A larger file was probably specified by mistake."""
 
 _QUOTATION_MARKS = ('""', "''", "\u201c\u201d", "\u201e\u201c", "\u2018\u2019", "\u00ab\u00bb")
 
@@ -17,7 +17,10 @@ def read_password(path: str) -> str:
 
 
 def read_new_password(path: str) -> str:
-    """The same for a password that no cluster has yet, so a mistake can still be refused."""
+    """Like ``read_password``, but stricter, for a password that no cluster uses yet.
+
+    A password that is in use must be accepted with all its mistakes, whereas a new one can be refused.
+    """
     password = new_password(_content(path), _shown(path))
     note_mistakes(password)
     return password

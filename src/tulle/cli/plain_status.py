@@ -1,6 +1,7 @@
 """A fast path for ``tulle status`` and ``tulle status VIEW`` without options, which are run most often.
 
-It avoids the modules that other commands need. Importing these takes two thirds of the time.
+It sends the request itself, without click and the other modules of the CLI, whose import takes two thirds of
+a command's time. If anything is unusual, it gives up, and ``main`` runs the full CLI.
 """
 
 import os
@@ -9,7 +10,7 @@ import sys
 from tulle.api.unix_http import DEFAULT_SOCKET, send_request
 
 TIMEOUT = 10.0
-"""Timeout in seconds. After that, the full CLI repeats the request and waits longer."""
+"""Timeout in seconds. After that, the full CLI retries the request and waits longer."""
 _SETTINGS = "/etc/default/tulle"
 
 
@@ -28,7 +29,7 @@ def plain_status(program: str, arguments: list[str]) -> int | None:
     request = f"GET /{'/'.join(arguments)}{query} HTTP/1.0\r\nHost: tulle\r\n\r\n"
     try:
         path = os.environ.get("TULLE_SOCKET") or DEFAULT_SOCKET
-        if len(arguments) == 1 and may_have_pending_options(path):
+        if len(arguments) == 1 and may_have_pending_options(path):  # the full CLI prints a note about them
             return None
         status, text = send_request(path, request.encode(), TIMEOUT)
     except OSError:
@@ -46,7 +47,10 @@ def plain_status(program: str, arguments: list[str]) -> int | None:
 
 
 def may_have_pending_options(socket: str) -> bool:
-    """Whether the settings file has changed since the service's daemon started. Only root can read it."""
+    """Whether the settings file has changed since the service's daemon created its socket.
+
+    The daemon may then run with outdated options. False for users other than root, who cannot read the file.
+    """
     try:
         is_newer = os.path.getctime(_SETTINGS) > os.path.getmtime(socket)
     except OSError:  # no service, or no daemon

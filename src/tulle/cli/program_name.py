@@ -6,14 +6,19 @@ from dataclasses import dataclass
 
 @dataclass(frozen=True, slots=True)
 class Personality:
+    """What depends on the executable's name: its variables, and its defaults for the daemon's options."""
+
     command: str
+    """The executable's name."""
     environment: str
     """Prefix of the environment variables."""
     bridge: str
     interface: str
+    """The name of the interface in containers."""
     domain: str
+    """The DNS domain."""
     network: str
-    """The name of the network driver in Docker, and of its first network."""
+    """The name of the shared network, and of the network driver in Docker."""
 
 
 TULLE = Personality("tulle", "TULLE", "tulle", "tulle0", "tulle.internal", "tulle")

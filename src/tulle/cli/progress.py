@@ -1,4 +1,4 @@
-"""Prints what a command waits for, and why."""
+"""Progress messages for slow commands: what a command is doing, and why it is still waiting."""
 
 import sys
 import threading
@@ -13,14 +13,17 @@ TIMEOUT = 2.0
 
 
 def show_step(text: str) -> None:
-    """Tell a user at a terminal what a slow command does next. Logs of scripts get only the result."""
+    """Tell the user what a slow command does next. Prints only on a terminal, to keep scripts' logs short."""
     if sys.stderr is not None and sys.stderr.isatty():
         note(f"{text}...")
 
 
 @contextmanager
 def explain_delay(client: Client, what: str, show: Callable[[str], None] = note) -> Generator[None]:
-    """If the block takes longer than TIMEOUT seconds, print the reason once."""
+    """If the block takes longer than ``TIMEOUT`` seconds, print once that the command waits for ``what``.
+
+    A thread asks the daemon why address requests are waiting, and adds that reason.
+    """
     done = threading.Event()
 
     def explain() -> None:

@@ -1,4 +1,8 @@
-"""What all commands share: the ``Session`` with the daemon's client, common options, output and errors."""
+"""What all commands share: the ``Session`` with the daemon's client, common options, and output.
+
+Commands print results to standard output with the ``say`` functions, report what they have done with
+``inform``, and print hints and warnings to standard error with ``note``.
+"""
 
 import json
 import os
@@ -21,12 +25,12 @@ from tulle.errors import UserError
 
 DEFAULT_STATE_DIR = "/var/lib/tulle"
 JOIN_TOKEN = re.compile(r"tulle1[A-Za-z0-9_-]{30,}")
-"""A join token, or its beginning. No message may repeat one, because output ends up in logs."""
+"""Matches a join token, or its beginning. No message may contain one, because output ends up in logs."""
 
 
 @dataclass(slots=True)
 class Session:
-    """The common options of one command run. ``personality`` depends on the name: ``tulle`` or ``weave``."""
+    """The context of one command: the executable's ``personality``, and which daemon the command is for."""
 
     personality: Personality
     socket: str = DEFAULT_SOCKET
@@ -34,7 +38,10 @@ class Session:
     given: frozenset[str] = frozenset()
     """Which of ``socket`` and ``state_dir`` the user has specified."""
     service_flags: Mapping[str, str] | None = None
-    """The bridge, interface and plugin names from the service's settings, if the command is meant for it."""
+    """If the command is for the systemd service: the bridge, interface and plugin names in its settings.
+
+    ``service.adopt_settings`` sets this.
+    """
 
     @property
     def client(self) -> Client:
@@ -42,7 +49,7 @@ class Session:
 
     @property
     def launch_flags(self) -> dict[str, str]:
-        """The flags of ``launch`` that follow from these options and the executable's name."""
+        """The daemon's flags for this session: its paths, and the default or the service's names."""
         return {
             "bridge": self.personality.bridge,
             "interface": self.personality.interface,
@@ -58,7 +65,7 @@ pass_session = click.make_pass_decorator(Session)
 
 
 class CheckedText(click.ParamType[Any]):
-    """An argument that is checked with a function that raises UserError, and not converted."""
+    """A click type that validates text with ``check``, which raises UserError. The value stays text."""
 
     def __init__(self, name: str, check: Callable[[str], object]) -> None:
         self.name = name
@@ -70,8 +77,10 @@ class CheckedText(click.ParamType[Any]):
 
 
 class HostName(CheckedText):
-    """A DNS name. The final dot of a single label is removed, as it does not make it a fully qualified
-    name."""
+    """A click type for a DNS name.
+
+    ``web.`` becomes ``web``, because tulle does not treat a single label as a fully qualified name.
+    """
 
     def __init__(self) -> None:
         super().__init__("name", check_name)
@@ -83,7 +92,7 @@ class HostName(CheckedText):
 
 
 def checked[Parsed](check: Callable[[str], Parsed], text: str, ctx: click.Context | None = None) -> Parsed:
-    """Return the parsed text. Converts UserError to a usage error (exit status 2)."""
+    """Return ``check(text)``. A UserError becomes a usage error (exit status 2)."""
     try:
         return check(text)
     except UserError as error:
@@ -92,7 +101,11 @@ def checked[Parsed](check: Callable[[str], Parsed], text: str, ctx: click.Contex
 
 @contextmanager
 def may_be_missing(session: Session, *others: type[UserError]) -> Generator[None]:
-    """If the executable is called ``weave``, turn a 404 error, or one of ``others``, into a note."""
+    """Under the name ``weave``, print a note instead of failing if the block does not find something.
+
+    That applies to errors with status 404, and to the types in ``others``. Under ``tulle``, all errors are
+    raised.
+    """
     try:
         yield
     except UserError as error:
@@ -114,7 +127,7 @@ def say_raw(text: str) -> None:
 
 
 def inform(text: str) -> None:
-    """Print what a command has done. The command succeeds even if the output cannot be written."""
+    """Print what a command has done. Unlike ``say``, this does not fail if the output cannot be written."""
     try:
         say(text)
     except UserError, OSError:
@@ -123,7 +136,7 @@ def inform(text: str) -> None:
 
 
 def discard(stream: TextIO) -> None:
-    """Write to /dev/null instead, so that the flush at exit does not fail."""
+    """Redirect a broken stream to /dev/null, so that Python's flush at exit does not fail."""
     os.dup2(os.open(os.devnull, os.O_WRONLY), stream.fileno())
 
 
@@ -139,7 +152,7 @@ def say_json(value: Any) -> None:
 
 
 def say_result(modified: bool, fields: Mapping[str, Any] | None = None) -> None:
-    """Print the JSON of a command that changes something. ``modified``: whether it did."""
+    """Print the JSON result of a command that changes something. ``modified``: whether it did."""
     say_json({**(fields or {}), "modified": modified})
 
 
@@ -149,7 +162,10 @@ def text_output(as_json: bool) -> AbstractContextManager[object]:
 
 
 def note(text: str) -> None:
-    """Print a message to standard error. A closed terminal must not stop a command between two steps."""
+    """Print a message to standard error.
+
+    A write error is ignored, because a closed terminal must not stop a command between two steps.
+    """
     try:
         click.echo(escape_lines(text), err=True)
     except OSError:
@@ -157,8 +173,7 @@ def note(text: str) -> None:
 
 
 def say_addresses(response: dict[str, list[str]], as_json: bool, modified: bool) -> None:
-    """Print the addresses of a response in one line without prefix lengths, or the complete answer as
-    JSON."""
+    """Print a response's addresses in one line without prefix lengths, or the complete response as JSON."""
     if as_json:
         say_result(modified, response)
     elif response["addresses"]:
@@ -166,7 +181,7 @@ def say_addresses(response: dict[str, list[str]], as_json: bool, modified: bool)
 
 
 def option_words(options: Mapping[str, str | None]) -> list[str]:
-    """The options that have a value, by field, as words of a command line."""
+    """Convert options by field to command-line words such as ``--mtu=1300``. None values are left out."""
     return [f"--{field.replace('_', '-')}={value}" for field, value in options.items() if value is not None]
 
 
@@ -175,7 +190,7 @@ def json_option() -> Callable[[Callable[..., Any]], Callable[..., Any]]:
 
 
 def if_needed_option() -> Callable[[Callable[..., Any]], Callable[..., Any]]:
-    """The option ``--if-needed``, with which a command can be repeated."""
+    """The option ``--if-needed``, which makes a command idempotent."""
     help_text = "Succeed without a change if the result is already there; fail if it differs."
     return click.option("--if-needed", is_flag=True, help=help_text)
 
@@ -183,10 +198,14 @@ def if_needed_option() -> Callable[[Callable[..., Any]], Callable[..., Any]]:
 def list_option(
     *names: str, check: Callable[[str], object] = str, **attributes: Any
 ) -> Callable[[Callable[..., Any]], Callable[..., Any]]:
-    """An option whose items are repeated, or separated by commas or spaces. ``check`` raises UserError."""
+    """A list option, which users may repeat, or separate by commas or spaces.
+
+    ``check`` validates each item, and raises UserError.
+    """
 
     def items(ctx: click.Context, _param: click.Parameter, values: tuple[str, ...]) -> tuple[str, ...]:
-        found = tuple(item for value in values for item in split_list(value) or [""])  # "" is an error
+        # An empty value becomes the item "", so that it can be rejected instead of being ignored.
+        found = tuple(item for value in values for item in split_list(value) or [""])
         for item in found:
             checked(check, item, ctx)
         return found
@@ -195,7 +214,10 @@ def list_option(
 
 
 def add_common_options(command: click.Command, fields: Iterable[str]) -> None:
-    """Allow ``--socket`` and ``--state-dir`` also after the command, and explain excess arguments."""
+    """Let a command accept ``--socket`` and ``--state-dir`` (``fields``) after its name too.
+
+    Also give it a helpful error for excess arguments.
+    """
     if not any(param.nargs == -1 for param in command.params if isinstance(param, click.Argument)):
         command.params.append(_Excess())
     known = {param.name for param in command.params}
@@ -205,7 +227,7 @@ def add_common_options(command: click.Command, fields: Iterable[str]) -> None:
 
 
 class _Excess(click.Argument):
-    """The arguments that a command does not take."""
+    """A hidden last argument that catches excess words, and rejects them with a better error than click's."""
 
     def __init__(self) -> None:
         super().__init__(["excess"], nargs=-1, expose_value=False, callback=self._refuse)
@@ -223,7 +245,10 @@ class _Excess(click.Argument):
 
 
 def common_option(field: str, personality: Personality | None, hidden: bool = False) -> click.Option:
-    """``--socket`` or ``--state-dir``. Only with a personality, environment variables can set it."""
+    """The option ``--socket`` or ``--state-dir``, which stores its value in the session.
+
+    With a ``personality``, the option is also read from that personality's environment variable.
+    """
     help_text = {
         "socket": f"Control socket of the daemon.  [default: {DEFAULT_SOCKET}]",
         "state_dir": f"Directory of the daemon's state and log.  [default: {DEFAULT_STATE_DIR}]",

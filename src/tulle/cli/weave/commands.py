@@ -22,7 +22,7 @@ RENAMED = {
     "dns-args": "proxy dns-args",
     "docker-tls-args": "proxy tls-args",
 }
-"""The commands that have another name in tulle."""
+"""Weave Net's commands that have another name in tulle, with that name."""
 _SAME = ("status", "report", "ps", "version", "completion")
 
 _START_YOURSELF = (
@@ -53,10 +53,10 @@ WEAVE_TABLE = CommandTable(
             "help": _TULLE["help"]._replace(example="attach"),
         }
     },
-    # A unit runs the executable that has written it, which may have been `weave`.
+    # A systemd unit runs the executable that has written it. That may be `weave`, so it needs FOR_SYSTEMD.
     hidden={"setup": Entry("weave.setup:setup", "Do nothing.", "", ()), **FOR_SYSTEMD},
     summary="Weave Net's commands, run by tulle.",
     epilog="`weave help COMMAND` explains a command. `tulle` has all other features.",
 )
 ADVICE = {word: f"use `tulle {word}`" for word in LISTED} | REFUSED
-"""What to use instead of some words that are not commands."""
+"""For words that are not commands of ``weave``, what the error tells the user."""

@@ -20,15 +20,18 @@ RENAMED = {
     "--nodiscovery": "--no-discovery",
     "-nodiscovery": "--no-discovery",
 }
-"""Old names of flags, and other names in Weave Net."""
+"""Old flag names and Weave Net's alternative names, each with the current name."""
 
-# Further flags whose spelling is normalized, and whether each is a switch (takes no value).
+# The hidden flags of ``daemon run`` that are in no other table. True: it is a switch, which takes no value.
 _OTHERS = {"--no-restart": True, "--plugin": False, "--proxy": False}
 _TRUE, _FALSE = ("1", "t", "true"), ("0", "f", "false")
 
 
 class WeaveFlag(NamedTuple):
-    """A flag without an equivalent. ``takes`` names its value; None: it has none."""
+    """A flag of Weave Net that has no equivalent.
+
+    ``takes``: the placeholder for its value; None for a switch. ``why``: the explanation for the user.
+    """
 
     takes: str | None
     why: str
@@ -78,8 +81,11 @@ UNUSED_VARIABLES = {
 
 
 def with_current_names(words: Iterable[str]) -> list[str]:
-    """A command line with the current names of flags. ``-port`` is ``--port``. A switch may have a value:
-    ``--no-dns=true`` becomes ``--no-dns``, and ``--no-dns=false`` is left out.
+    """Translate the Go-style spellings in a command line to those that click accepts.
+
+    - An old name becomes the current name (``RENAMED``).
+    - One dash is enough: ``-port`` becomes ``--port``.
+    - A switch may have a value: ``--no-dns=true`` becomes ``--no-dns``, and ``--no-dns=false`` is left out.
     """
     is_switch = {flag.spelling: flag.metavar is None for flag in FLAGS}
     is_switch |= {name: flag.takes is None for name, flag in (IGNORED | REJECTED).items()} | _OTHERS
@@ -99,7 +105,10 @@ def with_current_names(words: Iterable[str]) -> list[str]:
 
 
 def ignored_options() -> Iterator[click.Option]:
-    """Hidden options. ``tulle daemon run`` takes them too, because a stored TULLE_OPTIONS may have them."""
+    """Hidden click options for ``IGNORED``.
+
+    ``tulle daemon run`` takes them too, because the service's TULLE_OPTIONS may contain them.
+    """
     return (_option(spelling, flag, _ignore) for spelling, flag in IGNORED.items())
 
 
