@@ -46,6 +46,7 @@ IMAGE = "busybox:lab"
 
 _PROGRAMS = ("dockerd", "containerd", "runc", CLIENT, "/usr/bin/busybox")
 _PRIVATE = ("/run/docker", "/run/containerd", "/etc/docker", "/var/lib/docker")
+_CLI_PLUGINS = "/usr/libexec/docker/cli-plugins"
 _READY = 60
 """Seconds that an engine may take to answer, or to end, on a busy machine."""
 
@@ -141,6 +142,7 @@ class EngineHost(Host):
             private = self.private(place)
             private.mkdir(parents=True, exist_ok=True)
             lines.append(f"mount --bind -o X-mount.mkdir {private} {place}")
+        lines += self._own_cli_plugins()
         lines += [f"mount --bind {other} {place}" for place, other in self.mounts().items()]
         script = "\n".join(["set -e", *lines, f"hostname {self.short}", "echo made", "exec sleep infinity"])
         apart = ["unshare", "--mount", "--uts", "--propagation", "slave", "sh", "-c", script]
@@ -158,6 +160,17 @@ class EngineHost(Host):
         sysfs.mkdir(parents=True, exist_ok=True)
         binds = [f"mount --bind {sysfs}/{path} /sys/{path}" for path in ("class/net", "devices/virtual/net")]
         return [f"mount -t sysfs sysfs {sysfs}", *binds, f"umount {sysfs}"]
+
+    def _own_cli_plugins(self) -> list[str]:
+        """The command that gives this host its own inodes for the machine's Compose, if that is installed.
+
+        A daemon can hold a file lease on that executable, which would otherwise affect all hosts and labs.
+        """
+        if not os.path.isdir(_CLI_PLUGINS) or any(map(_CLI_PLUGINS.startswith, self.places)):
+            return []
+        empty = self.private(_CLI_PLUGINS)
+        empty.mkdir(parents=True, exist_ok=True)
+        return [f"mount -t overlay overlay -o lowerdir={_CLI_PLUGINS}:{empty} {_CLI_PLUGINS}"]
 
     def _shadow(self, directory: str) -> list[str]:
         """The commands that replace a directory by a private one with the same entries, except for

@@ -10,5 +10,5 @@ A copy cannot be changed, only removed and created again, which gives it a new D
   ``network_lifecycle``.
 - From the cluster to the engine: ``copy_planner``, ``network_plan``, ``engine_copies``, ``copy_settings``,
   ``network_merger``. ``removal`` is for leaving the cluster.
-- Replacing a network unnoticed: ``ipam_change``, ``creation_delay``, ``start_delay``.
+- Replacing a network unnoticed: ``ipam_change``, ``creation_delay``, ``start_delay``, ``compose_delay``.
 """

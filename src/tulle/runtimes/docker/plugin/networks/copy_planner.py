@@ -23,7 +23,7 @@ from tulle.networks.network import Network
 from tulle.runtimes.docker.client import DockerClient, Summary
 from tulle.runtimes.docker.plugin.networks import network_plan
 from tulle.runtimes.docker.plugin.networks.engine_copies import EngineCopies
-from tulle.runtimes.docker.plugin.networks.engine_networks import ListedNetwork, networks_of
+from tulle.runtimes.docker.plugin.networks.engine_networks import ListedNetwork, id_references, networks_of
 from tulle.runtimes.docker.plugin.networks.id_keeping import keeps_dockers_ipam
 from tulle.runtimes.docker.plugin.networks.network_merger import NetworkMerger
 from tulle.runtimes.docker.plugin.networks.network_plan import Action, Copy, State
@@ -66,9 +66,8 @@ class CopyPlanner:
         # Only now, because ``_compare`` needs the value from the previous plan.
         self._orphaned_before = {copy.docker_id for copy in copies if copy.network_id not in channel.live}
         containers = await self._engine.containers() if network_plan.depends_on_containers(copies) else []
-        # ``network_mode`` is a container's ``--network``. Unless that is a name, it is an ID or its prefix.
-        modes = {summary.host_config.network_mode for summary in containers}
-        self.pinned = network_plan.pinned(copies, modes - {network.name for network in listed.values()})
+        names = {network.name for network in listed.values()}
+        self.pinned = network_plan.pinned(copies, id_references(containers, names))
         with_containers = networks_of(containers)
         copies = [  # as CURRENT, the plan keeps them
             msgspec.structs.replace(copy, state=State.CURRENT) if self._stays(copy, with_containers) else copy

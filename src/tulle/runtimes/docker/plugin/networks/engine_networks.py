@@ -1,7 +1,7 @@
 """Lists, inspects, creates and removes networks through the Docker Engine API."""
 
 import logging
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping, Sequence, Set
 from ipaddress import IPv4Network
 from typing import Any
 
@@ -111,8 +111,20 @@ async def list_networks(engine: DockerClient, driver: str = "") -> list[ListedNe
 
 
 def networks_of(containers: Sequence[Summary]) -> set[str]:
-    """The Docker IDs of their networks."""
+    """The Docker IDs of these containers' networks. A container has them from its first start on."""
     return {endpoint.network_id for summary in containers for endpoint in summary.networks.values()}
+
+
+def id_references(containers: Sequence[Summary], network_names: Set[str]) -> set[str]:
+    """The Docker IDs, or prefixes of them, with which these containers were created instead of a network's
+    name. Such a container starts on no other copy of that network.
+
+    ``network_mode`` is the first ``--network``. Further networks are listed by ID only until the first start.
+    """
+    references = {
+        each for summary in containers for each in (summary.host_config.network_mode, *summary.networks)
+    }
+    return references - {"", *network_names}
 
 
 async def create_network(engine: DockerClient, settings: Mapping[str, object]) -> None:

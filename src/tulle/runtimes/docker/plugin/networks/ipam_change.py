@@ -4,30 +4,44 @@ Docker's own IPAM driver gives the lowest free address to any container, so serv
 they restart. But a network cannot be changed, only replaced, and for a moment it does not exist. So tulle
 replaces it only while the command that needs it is waiting:
 
-- Compose's next step after a new network is to create a container, which ``creation_delay`` holds up.
-- After ``docker network create``, any command can follow. That network stays, with its ID, until a container
-  starts on it, which ``start_delay`` holds up. It also stays if a container refers to it by that ID.
+- When Compose creates a network, its next step is to create a container, which ``creation_delay`` holds up.
+- After ``docker network create``, any command can follow. So that network stays, with its ID, until a
+  container starts on it, which ``start_delay`` holds up. It also stays if a container refers to it by that
+  ID.
+- Some versions of Compose create containers that refer to such a network by its ID. On the engines that come
+  with those versions, the network therefore stays only until Compose runs, which ``compose_delay`` holds up.
 
-``id_keeping`` has the networks that keep Docker's IPAM driver. ``copy_planner`` decides on networks whose
-containers have already run.
+``id_keeping`` decides which networks keep Docker's IPAM driver. ``copy_planner`` decides when to replace a
+network whose containers have already run.
 """
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 
 from tulle.core.networks.isolated import IsolatedNetworks
+from tulle.host.system import file_leases
 from tulle.networks.definitions import compose_project
 from tulle.networks.network import Network
 from tulle.runtimes.docker.client import DockerClient, Info, Summary
-from tulle.runtimes.docker.plugin.networks.engine_networks import ListedNetwork, list_networks, networks_of
+from tulle.runtimes.docker.plugin.networks.compose_delay import ComposeDelay
+from tulle.runtimes.docker.plugin.networks.engine_networks import (
+    ListedNetwork,
+    id_references,
+    list_networks,
+    networks_of,
+)
 from tulle.runtimes.docker.plugin.networks.id_keeping import keeps_dockers_ipam
 from tulle.runtimes.docker.plugin.networks.network_records import NetworkRecords
 from tulle.runtimes.docker.plugin.networks.start_delay import StartDelay
 
 
 class IpamChange:
-    """``replace`` replaces a Docker network by a copy of the cluster's network. It needs ``lock``, and so
-    do ``prepare`` and ``follow``."""
+    """Tracks the networks that wait for tulle's IPAM driver, and replaces each before its first use.
+
+    ``replace`` replaces a Docker network by a copy of the cluster's network. It runs under ``lock``, which
+    excludes other changes of the engine's networks. Callers of ``prepare`` and ``follow`` must hold that
+    lock.
+    """
 
     def __init__(
         self,
@@ -39,54 +53,74 @@ class IpamChange:
     ) -> None:
         self._engine, self._networks, self._records = engine, networks, records
         self._lock, self._replace = lock, replace
-        self._starts = StartDelay(self._before_start)
+        self._starts, self._compose = StartDelay(self._before_start), ComposeDelay(self._before_compose)
         self._unused: dict[str, ListedNetwork] = {}
         """The networks that wait for their first container, by Docker ID."""
-        self._is_prepared = False  # for a network whose name is not known yet
+        self._is_prepared = False
+        """Whether a user is creating a network, whose name Docker has not told yet."""
         self._is_stopping = False
 
     async def prepare(self, engine: Info) -> Sequence[Summary]:
-        """Call this before Docker finishes a user's network. Returns the stopped containers, which may be
-        connected to it."""
+        """Begin the delays, before Docker finishes a user's network and the user can run the next command.
+
+        Returns the stopped containers, which may be connected to a network of that name.
+        """
         stopped = [each for each in await self._engine.startable_containers() if each.state != "restarting"]
-        self._starts.begin(engine, (container.id for container in stopped))
+        self._begin_delays(engine, (container.id for container in stopped))
         self._is_prepared = True
         return stopped
 
     def is_due_now(self, listed: ListedNetwork, stopped: Sequence[Summary]) -> bool:
-        """Whether Compose must create a container before it uses this new network. It would only connect and
-        start the project's ``stopped`` containers."""
+        """Whether to replace a new network immediately, because Compose must create a container before it
+        uses the network. If the project has ``stopped`` containers, Compose may only connect and start
+        them."""
         project = compose_project(listed.labels)
         if not project or any(compose_project(container.labels) == project for container in stopped):
             return False
         return self._can_change(listed)
 
     def follow(self, engine: Info, networks: Iterable[ListedNetwork]) -> None:
-        """Wait for the first container of these networks too, as far as they can change."""
+        """Add those of these networks that can get tulle's IPAM driver, and drop the networks that no longer
+        can. The delays last as long as any network remains."""
         self._is_prepared = False
         known = self._unused | {listed.id: listed for listed in networks}
         self._unused = {ident: listed for ident, listed in known.items() if self._can_change(listed)}
         if self._unused:
-            self._starts.begin(engine)
+            self._begin_delays(engine)
         else:
-            self._starts.end()
+            self._end_delays()
 
     def engine_started(self, engine: Info) -> None:
         if self._unused:
-            self._starts.begin(engine)
+            self._begin_delays(engine)
 
     def engine_exited(self) -> None:
-        """A starting engine does not respond, so its containers must not wait."""
-        self._starts.end()
+        """End the delays, because a starting engine starts its containers before its API responds."""
+        self._end_delays()
 
     async def stop(self) -> None:
-        """Finish a replacement, which needs the driver, and begin no other."""
+        """Finish a replacement in progress, for which Docker needs the driver, and begin no other."""
         self._is_stopping = True
         async with self._lock:
-            self._starts.end()
+            self._end_delays()
         await self._starts.stop()
+        await self._compose.stop()
+
+    def _begin_delays(self, engine: Info, stopped: Iterable[str] = ()) -> None:
+        asyncio.get_running_loop().add_signal_handler(file_leases.SIGNAL, self._serve_waiting)
+        self._starts.begin(engine, stopped)
+        self._compose.begin(engine)
+
+    def _end_delays(self) -> None:
+        self._starts.end()
+        self._compose.end()
+
+    def _serve_waiting(self) -> None:
+        self._starts.serve_waiting()
+        self._compose.serve_waiting()
 
     def _can_change(self, listed: ListedNetwork) -> bool:
+        """Whether a network should get tulle's IPAM driver, and has no running container."""
         record = self._records.find(listed.id)
         if self._is_stopping or record is None or record.own_ipam:
             return False
@@ -105,22 +139,28 @@ class IpamChange:
         if not self._is_prepared and all(listed.name not in names for listed in self._unused.values()):
             return
         async with self._lock:  # also keeps this container waiting while another causes a replacement
-            wanted = [each for each in self._unused.values() if each.name in names and self._can_change(each)]
-            if not wanted:
-                return
-            all_names = {network.name for network in await list_networks(self._engine)}
-            containers = await self._engine.containers()
-            for listed in wanted:
-                if self._can_change(listed) and self._is_free(listed, containers, all_names):
-                    network_id = self._records.get(listed.id).network_id
-                    await self._replace(listed, self._networks.channel.live[network_id])
+            await self._replace_if_free([each for each in self._unused.values() if each.name in names])
+
+    async def _before_compose(self) -> None:
+        """Which networks the command will use is unknown, so this replaces all of them."""
+        async with self._lock:
+            await self._replace_if_free(self._unused.values())
+
+    async def _replace_if_free(self, networks: Iterable[ListedNetwork]) -> None:
+        wanted = list(filter(self._can_change, networks))
+        if not wanted:
+            return
+        all_names = {network.name for network in await list_networks(self._engine)}
+        containers = await self._engine.containers()
+        for listed in wanted:
+            if self._can_change(listed) and self._is_free(listed, containers, all_names):
+                network_id = self._records.get(listed.id).network_id
+                await self._replace(listed, self._networks.channel.live[network_id])
 
     def _is_free(self, listed: ListedNetwork, containers: Sequence[Summary], all_names: set[str]) -> bool:
-        """Whether no container has the network's ID, or can start on it during the replacement."""
-        for container in containers:
-            references = {container.host_config.network_mode, *container.networks} - {"", *all_names}
-            if any(map(listed.id.startswith, references)):
-                return False
-            if listed.name in container.networks and not self._starts.holds(container.id):
-                return False
+        """Whether no container has the network's ID, and none can start on it during the replacement."""
+        if listed.id.startswith(tuple(id_references(containers, all_names))):
+            return False
+        if any(listed.name in each.networks and not self._starts.holds(each.id) for each in containers):
+            return False
         return listed.id not in networks_of(containers)

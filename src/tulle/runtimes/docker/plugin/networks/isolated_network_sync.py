@@ -353,7 +353,7 @@ class IsolatedNetworkSync(NetworkSync):
             if record.own_ipam or listed is None or network is None:
                 continue
             if channel.hosts.uses(network.id) and len(channel.hosts.users(network)) > 1:
-                yield unstable_addresses(listed, network, self.is_pinned(record))
+                yield unstable_addresses(listed, network)
 
     @property
     def pinned(self) -> Set[str]:

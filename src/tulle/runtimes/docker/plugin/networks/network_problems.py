@@ -101,20 +101,22 @@ def shared_projects(networks: Collection[ListedNetwork], records: NetworkRecords
     ]
 
 
-def unstable_addresses(listed: ListedNetwork, network: Network, is_pinned: bool) -> Problem:
+def unstable_addresses(listed: ListedNetwork, network: Network) -> Problem:
     """Docker's IPAM driver allocates on a network whose containers may have clients on other hosts."""
     facts = (
         f"Docker chooses the addresses of the network {listed.name} here, so its services can swap addresses"
         " when they restart, and clients on other hosts would reach the wrong service"
     )
-    remedy = "stop all its containers on this host for 10 seconds; then tulle chooses the addresses"
+    remedy = (
+        "stop all its containers on this host for 10 seconds; then tulle chooses the addresses. If containers"
+        " were created with this network's ID, as by Compose before 2.30 for an external network, remove them"
+        " instead (`docker compose down`)"
+    )
     if keeps_dockers_ipam(listed, network):
         remedy = (
             "give its containers here fixed addresses (ipv4_address, --ip), or create the network again"
             " with `tulle network create`"
         )
-    elif is_pinned:
-        remedy = f"remove the containers that were created with this network's ID, and {remedy}"
     return Problem(Code.ADDRESSES_UNSTABLE, facts, remedy)
 
 

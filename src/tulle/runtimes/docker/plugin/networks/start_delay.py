@@ -33,18 +33,19 @@ READ_TIME, PAUSE = 1.0, 0.001
 
 
 class StartDelay:
-    """A delayed start continues when ``before_start`` has returned, which gets the container's ID.
+    """Calls ``before_start`` with the ID of each starting container, which waits until that call returns.
 
-    A start may also be missed, so ``before_start`` must check which containers this ``holds``.
+    A start can be quicker than its lease, so ``before_start`` must ask ``holds`` which containers are
+    delayed. The owner must call ``serve_waiting`` when the process gets ``file_leases.SIGNAL``.
     """
 
     def __init__(self, before_start: Callable[[str], Awaitable[None]]) -> None:
         self._before_start = before_start
-        self._root = Path()
-        self._uses_layers = False
+        self._root = Path()  # Docker's data root
+        self._uses_layers = False  # the leased file is ``lower``, not ``hostname``
         self._watch: DirectoryWatch | None = None
         self._leases: dict[str, int] = {}  # descriptors, by container ID
-        self._waiting: set[str] = set()
+        self._waiting: set[str] = set()  # the containers for which ``before_start`` is running
         self._unmounted: set[str] = set()  # the new containers whose creation may still read ``lower``
         self._tasks = Tasks()
 
@@ -59,14 +60,12 @@ class StartDelay:
             except OSError as error:
                 log.info("Docker keeps choosing addresses, because its containers are not noticed: %s", error)
                 return
-            loop = asyncio.get_running_loop()
-            loop.add_reader(self._watch.descriptor, self._follow_directory)
-            loop.add_signal_handler(file_leases.SIGNAL, self._find_waiting)
+            asyncio.get_running_loop().add_reader(self._watch.descriptor, self._follow_directory)
         for container_id in stopped:
             self._lease(container_id)
 
     def end(self) -> None:
-        """Delay no further starts. Those that are waiting continue as usual."""
+        """Delay no further starts. A start that is already waiting continues after ``before_start``."""
         if self._watch is not None:
             asyncio.get_running_loop().remove_reader(self._watch.descriptor)
             self._watch.close()
@@ -100,13 +99,13 @@ class StartDelay:
         return Path(layer_directory(str(self._root), container_id))
 
     def _lease(self, container_id: str, is_new: bool = False) -> bool:
-        """Returns False after an error."""
+        """Lease the file that the container's start opens. Returns False after an error."""
         if container_id in self._leases or self._watch is None:
             return True
         try:
             if self._uses_layers:
                 path, flags = self._layer(container_id) / "lower", 0
-            else:  # if a new container has the file, its start is past it
+            else:  # O_EXCL: if a new container already has the file, it is too late to delay its start
                 path = self._root / "containers" / container_id / "hostname"
                 flags = os.O_CREAT | (os.O_EXCL if is_new else 0)
             self._leases[container_id] = file_leases.lease(path, flags | os.O_NOFOLLOW)
@@ -120,7 +119,7 @@ class StartDelay:
         if container_id in self._leases:
             os.close(self._leases.pop(container_id))
 
-    def _find_waiting(self) -> None:
+    def serve_waiting(self) -> None:
         for container_id in self._leases.keys() - self._waiting:
             if file_leases.is_awaited(self._leases[container_id]):
                 self._waiting.add(container_id)
@@ -137,5 +136,5 @@ class StartDelay:
             limit.cancel()
             self._waiting.remove(container_id)
             self._release(container_id)
-        if may_be_creation:
+        if may_be_creation:  # then the start is still to come
             await wait_until(lambda: self._lease(container_id), READ_TIME, PAUSE)

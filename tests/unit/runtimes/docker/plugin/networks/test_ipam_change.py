@@ -18,7 +18,12 @@ from tulle.host.concurrency.waiting import wait_until
 from tulle.networks.host_advertisements import uses_network
 from tulle.problems import Code
 from tulle.runtimes.docker.client import EngineUnreachable
-from tulle.runtimes.docker.plugin.networks import engine_copies, isolated_network_sync, network_publisher
+from tulle.runtimes.docker.plugin.networks import (
+    compose_delay,
+    engine_copies,
+    isolated_network_sync,
+    network_publisher,
+)
 from tulle.runtimes.docker.plugin.networks.copy_settings import creation_request, definition_of_copy
 from tulle.runtimes.docker.plugin.networks.creation_delay import MAX_DELAY
 from tulle.runtimes.docker.plugin.networks.engine_networks import ListedNetwork
@@ -138,6 +143,44 @@ async def test_before_docker_28_the_second_mount_of_a_container_is_its_start(
         lower.with_name("merged").mkdir()
     await asyncio.to_thread(lower.read_text)
     assert ipam_drivers(engine) == [driver]
+
+
+@pytest.fixture
+def compose(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    """Compose's executable, which is also installed as a symbolic link."""
+    executable, link = tmp_path / "docker-compose", tmp_path / "link"
+    executable.touch()
+    link.symlink_to(executable)
+    monkeypatch.setattr(compose_delay, "EXECUTABLES", (tmp_path / "missing", executable, link))
+    monkeypatch.setattr(compose_delay, "RETRY_DELAY", 0.01)
+    return executable
+
+
+@pytest.mark.parametrize(("version", "driver"), [("26.1.5", "tulle"), ("28.0.0", "default")])
+async def test_before_docker_28_a_new_network_is_replaced_before_compose_reads_its_id(
+    engine: FakeEngine, compose: Path, version: str, driver: str
+) -> None:
+    engine.settings["ServerVersion"] = version
+    await create(engine)
+    await asyncio.sleep(0.05)
+    assert ipam_drivers(engine) == ["default"]
+    await asyncio.to_thread(compose.read_text)
+    assert ipam_drivers(engine) == [driver]
+
+
+async def test_a_network_whose_containers_had_its_id_is_replaced_after_compose_down(
+    engine: FakeEngine, compose: Path
+) -> None:
+    engine.settings["ServerVersion"] = "26.1.5"
+    ident = await create(engine)
+    engine.stopped, engine.network_mode = [ident], ident
+    with await asyncio.to_thread(compose.open):  # `down` runs
+        engine.stopped = []
+        await engine.synchronize()
+        assert list(engine.there) == [ident]
+    assert await wait_until(lambda: bool(engine.ours.ipam_change._compose._leases), 30, 0.01)
+    await asyncio.to_thread(compose.read_text)
+    assert ipam_drivers(engine) == ["tulle"]
 
 
 async def test_another_networks_name_is_no_prefix_of_an_id(engine: FakeEngine, tmp_path: Path) -> None:
