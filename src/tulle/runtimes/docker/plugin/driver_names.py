@@ -2,7 +2,7 @@
 
 The driver is called ``tulle`` on every host, so that one Compose file fits all of them. ``--plugin-name`` is
 the name of the shared network, and also a second name of the driver: ``weave`` on a host with Weave Net's
-names. Networks that tulle creates have the first name.
+names. Networks that tulle creates always have the driver ``tulle``.
 """
 
 DRIVER = "tulle"

@@ -16,8 +16,9 @@ RECHECK_DELAY = 20.0
 
 
 class Leftovers:
-    """An unused address loses its DNS names immediately. Unused endpoints and addresses are removed only if
-    the next check finds them too, and Docker has finished the starts that it had begun.
+    """Runs a periodic check. An unused address loses its DNS names immediately. Unused endpoints and
+    addresses are removed only if the next check finds them too, and Docker has finished the starts that it
+    had begun.
     """
 
     def __init__(self, driver: Driver, engine_is_busy: Callable[[], Awaitable[bool]]) -> None:

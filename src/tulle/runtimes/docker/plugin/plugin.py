@@ -78,7 +78,8 @@ LIST_PAUSE = 0.005
 
 
 class Plugin:
-    """A service of ``runtime.Docker``."""
+    """Builds the drivers and their helpers, and runs the checks. ``runtime.Docker`` starts it, and passes on
+    Docker's events."""
 
     def __init__(
         self,
@@ -200,7 +201,7 @@ class Plugin:
             await remove_gwbridge(self._engine, self.gwbridge_isolation)
 
     def on_event(self, event: Event) -> None:
-        """See Listener. Our default network is created again if it was deleted."""
+        """Request the checks that an event of Docker makes due."""
         self.repair.on_event(event)
         if event.kind == "network" and event.action in ("create", "destroy"):
             self._request_reconcile()
@@ -215,7 +216,8 @@ class Plugin:
             self._rechecks.request(self._read_containers)
 
     def _may_change_needs(self, event: Event) -> bool:
-        """Whether stopped containers may need other networks now. Running ones need theirs in any case."""
+        """Whether an event can change which networks this host needs. It cannot for a network with running
+        containers, which is needed in any case."""
         is_used = self._containers.endpoints.is_used
         if event.kind == "network":
             record = self._networks.find(event.actor.id)
@@ -224,7 +226,7 @@ class Plugin:
         return event.action in ("create", "destroy") and not all(map(is_used, live))
 
     def on_resync(self, containers: Sequence[Summary]) -> None:
-        """See Listener. Docker does not report networks that were deleted while it was disconnected."""
+        """The event stream has connected. Check everything, because events may have been missed."""
         self._reconciler.engine_reconnected()
         self._request_reconcile()
         self._rechecks.request(self._read_engine_info)
@@ -239,7 +241,8 @@ class Plugin:
             self._isolated.ipam_change.engine_exited()
 
     async def _has_live_restore(self) -> bool:
-        """Ask each time: a reload changes it without an event. An unreachable engine may be restarting."""
+        """Whether containers outlive the engine. This is not cached, because a reload changes it without an
+        event. True if the engine is unreachable, because it may be restarting."""
         try:
             return (await self._engine.get("/info", Info)).live_restore_enabled
         except UserError as error:

@@ -42,10 +42,12 @@ MAX_REMEMBERED = 4096
 class Holder(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """The last container that had an address, with what is needed to recognize its successor.
 
-    ``service``: see ``_service``; "" outside of Compose.
-    ``has_other_names``: it has aliases or a host name. ``published``: the entries of its ``tulle.publish``.
-    ``sequence``: greater for later holders. Two kinds of holder reserve nothing. ``is_one_off``: it is from
-    ``docker compose run``, or has ``--rm``. ``is_expired``: its network was removed, but may exist again.
+    - ``service``: what its replicas have in common (``_service``); "" outside of Compose.
+    - ``has_other_names``: it has aliases or a host name.
+    - ``published``: the entries of its label ``tulle.publish``.
+    - ``sequence``: greater for later holders.
+    - ``is_one_off``: it is from ``docker compose run``, or has ``--rm``. It reserves nothing.
+    - ``is_expired``: its network was removed, which has ended the reservation. The network may exist again.
     """
 
     address: int
@@ -86,7 +88,8 @@ class Holder(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class FormerAddresses:
-    """The holders outlive their containers and the daemon. ``keep`` saves a record soon.
+    """The table of last holders, which outlives their containers and the daemon. ``keep`` saves a record
+    soon.
 
     ``networks`` returns the isolated networks that exist.
     """
@@ -144,7 +147,8 @@ class FormerAddresses:
         ]
 
     def allocated(self, network: Network, address: IPv4Address, to_successor: bool) -> None:
-        """tulle's IPAM driver has given out an address."""
+        """tulle's IPAM driver has given out an address, to the last holder's successor or to another
+        container."""
         key = _key(network.id, address)
         (self._for_successors.add if to_successor else self._for_successors.discard)(key)
 
@@ -224,8 +228,8 @@ class FormerAddresses:
             self._evict()
 
     def _evict(self) -> None:
-        """Evict the holders on removed networks first, then the oldest, and each replica's last address last.
-        Never evict a running container."""
+        """Make room in the table. Holders on removed networks go first, then the oldest other holders, and
+        only then the latest address of a replica. Running containers are never evicted."""
         in_use = {
             _key(endpoint.network.id, address.ip)
             for endpoint in self._endpoints

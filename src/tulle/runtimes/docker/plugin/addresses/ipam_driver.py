@@ -53,12 +53,12 @@ HOW_TO_FREE = "; `docker rm` frees it, even if that container is stopped"
 """The end of the error for an address that is in use."""
 
 MAX_OFFERS = 100
-"""How often in a row Docker gets the default subnet without creating a network. If the host has a route into
-a subnet, as after ``tulle daemon expose``, Docker asks for another one for ever."""
+"""The limit for offers of the default subnet in a row. Docker rejects a subnet into which the host has a
+route, as after ``tulle daemon expose``, and would ask again for ever."""
 
 
 class Ipam:
-    """``cluster_range`` None: tulle allocates no addresses.
+    """Handles Docker's ``IpamDriver`` calls. If ``cluster_range`` is None, address allocation is off.
 
     ``on_idle`` is called when a chosen address is no longer used; it must cause a call of ``free_idle``.
     Without it such addresses are freed immediately. Without ``former`` and ``requester``, a restarted
@@ -83,8 +83,8 @@ class Ipam:
         """Dynamic addresses that no container had when Docker or the daemon started, as after a crash."""
         self._on_idle, self._former, self._requester = on_idle, former, requester
         self.ipv6 = Ipv6Addresses()
-        """Docker's IPv6 requests do not say to which IPv4 pool or address they belong, so this is told which
-        network is being created (``begin_creation``), and which containers are starting (``begin_start``)."""
+        """Handles the IPv6 requests, which do not say to which IPv4 pool or address they belong. So ``Ipam``
+        reports each IPv4 pool (``begin_creation``) and address (``begin_start``) to it."""
         self._offers = 0
         """Responses with the default subnet since Docker last created a network."""
 
@@ -93,7 +93,8 @@ class Ipam:
         return self._range is not None and (network.isolated or subnet.subnet_of(self._range))
 
     async def request_pool(self, request: PoolRequest) -> Response:
-        """Choose a subnet for a new network. Its network address stands for "no gateway"."""
+        """Choose a subnet for a new network. The response has the subnet's own address as the gateway, which
+        the network driver takes for "no gateway"."""
         if request.v6:
             return self.ipv6.request_pool(request.pool or "")
         pool = choose_pool(request, self._addresses.default_subnet, self._range, self.creating)
@@ -152,6 +153,7 @@ class Ipam:
         return address
 
     def _is_creator(self, network: Network) -> bool:
+        """Whether a user has created the network in this engine, which therefore has its lowest addresses."""
         return network.engine == self._networks.own_name
 
     def _network_of(self, pool: Pool) -> Network:
@@ -279,7 +281,8 @@ class Ipam:
         return bool(veths) and not veths.isdisjoint(await self._veths.in_containers())
 
     async def confirm(self, address: IPv4Address, subnet: IPv4Network, network: Network) -> None:
-        """An endpoint gets an address that Docker has requested. Raises UserError if it is in use by now.
+        """Confirm that an endpoint now uses an address that Docker has requested earlier. Raises UserError if
+        it is in use by now.
 
         If the daemon has restarted since the request, it may have freed a chosen address as idle.
         """

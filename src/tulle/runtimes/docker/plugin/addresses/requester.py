@@ -49,7 +49,8 @@ MAX_CANDIDATES = 32
 """Only the successors of the latest holders are inspected, because each start of any container waits for
 that."""
 MANY = 3
-"""Of two mounted containers, one may only be stopping, so Docker's list is worth its time."""
+"""From this many starting services on, the search ends without asking Docker. With two mounted containers,
+one may only be stopping, so the other can still be identified."""
 MAX_LISTED = 256
 """Container IDs in the URL of one request."""
 
@@ -113,10 +114,12 @@ class Requester:
             await inspections.cancel()
 
     async def starting_with_engine(self, holders: Sequence[Holder], name: str = "") -> Holder | None:
-        """The probable requester while the engine starts: the only holder with a restart policy, and with
-        the ``name`` if Docker has told it.
+        """Guess the requester while the engine starts, when its API does not respond. None if there is no
+        guess.
 
-        Several such containers start concurrently, and do not keep their addresses on a bridge either.
+        A starting engine starts only containers with a restart policy. So the guess is the holder that has
+        one, and that has the ``name`` if Docker has told it. If several holders fit, they start concurrently,
+        and cannot be told apart.
         """
         if self._is_connected():
             return None
@@ -151,7 +154,8 @@ class Requester:
         return len(services) >= MANY and len(services) - self._count_undescribed(network) >= MANY
 
     def _count_undescribed(self, network: Network) -> int:
-        """Endpoints whose container is not known yet: it is starting, and already has its address."""
+        """The number of endpoints whose container is not known yet: it is starting, and already has its
+        address."""
         return sum(not self._inventory.id_of(endpoint) for endpoint in self._endpoints.on(network))
 
     async def _possible_requesters(
@@ -168,7 +172,8 @@ class Requester:
         return [suspects[ident] for ident in locked]
 
     def _is_ambiguous(self, network: Network, locked: Collection[Summary]) -> bool:
-        """Whether several wait for an address. Running containers and those with an endpoint do not."""
+        """Whether several of these containers wait for an address. Running containers do not, nor do starting
+        containers that already have an endpoint."""
         if (starting := sum(not summary.alive for summary in locked)) < 2:
             return False
         return starting - self._count_undescribed(network) > 1
@@ -210,8 +215,9 @@ class _Inspections:
         self._tasks: dict[str, asyncio.Task[None]] = {}
 
     async def locked(self, container_ids: Collection[str], timeout: float, at_most: int) -> list[str]:
-        """The containers whose inspection is unfinished, once they are ``at_most`` so many, or after the
-        ``timeout``. A later call continues with the same inspections. Raises EngineUnreachable.
+        """Wait until ``at_most`` so many inspections are unfinished, or for the ``timeout``. Returns the
+        containers of the unfinished inspections. A later call continues with the same inspections. Raises
+        EngineUnreachable.
         """
         for ident in container_ids:
             if ident not in self._tasks:

@@ -28,7 +28,9 @@ from tulle.runtimes.docker.rechecks import Rechecks
 
 
 class Finisher:
-    """``prefix``: the interfaces' name without its number. ``resolver``: the host's address on every tulle
+    """Runs these steps, and owns the helpers for interface names, hosts files and ports.
+
+    ``prefix``: the interfaces' name without its number. ``resolver``: the host's address on every tulle
     network, which is both DNS server and default gateway.
     """
 
@@ -108,13 +110,13 @@ class Finisher:
         self.ports.follow(container.id)
 
     async def _leave_multicast_to_lan(self, veth_name: str) -> None:
+        """Let multicast follow the container's default route if that is on a LAN, as with macvlan."""
         endpoint = self._veths.endpoints.at(veth_name)
         if endpoint is not None and endpoint.container.namespace:
             await multicast_route.follow_default_route([endpoint], only_to_lan=True)
 
     async def _restore_gateway_route(self, veth_name: str) -> None:
-        """Make a container's first-ranked network its route to the gateway again, after that link was
-        down.
+        """After a link was down, route the gateway's address over the container's first-ranked network again.
 
         All tulle networks have the same gateway address, so `ip route add default` would otherwise choose
         another network.

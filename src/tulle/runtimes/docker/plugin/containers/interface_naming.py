@@ -36,7 +36,8 @@ log = logging.getLogger(__name__)
 
 
 class InterfaceNaming:
-    """``prefix`` follows from the daemon's ``--interface``. It is used on networks without ``ethN`` names."""
+    """Names each interface during and after ``Join``. ``prefix`` follows from the daemon's ``--interface``.
+    It is used on networks without ``ethN`` names."""
 
     def __init__(self, networks: NetworkRecords, prefix: str) -> None:
         self._networks, self._prefix = networks, prefix
@@ -78,8 +79,8 @@ class InterfaceNaming:
             self._pending.add(endpoint.veth)
 
     async def join(self, endpoint: Endpoint, others: Sequence[Endpoint], is_attached: bool) -> str:
-        """The prefix for Docker. ``others``: the container's other endpoints of the driver. ``is_attached``:
-        it also has an interface that Docker does not know of.
+        """The interface prefix for the response to ``Join``. ``others``: the container's other endpoints of
+        the driver. ``is_attached``: the container also has an interface that Docker does not know of.
         """
         if name := self.chosen.get(endpoint.veth):
             if name[:-1] and name.endswith("0") and endpoint.veth not in self._pending:
@@ -105,7 +106,8 @@ class InterfaceNaming:
         return await interface_names.next_docker_name(container) == name
 
     async def finish(self, endpoint: Endpoint, wait: bool = False) -> None:
-        """Name an interface if it is in its container. ``wait``: Docker is setting it up."""
+        """Name a pending interface if it is in its container. With ``wait``, retry while Docker sets it
+        up."""
         await wait_until(lambda: self._try_to_finish(endpoint), SETUP_TIMEOUT if wait else 0, PAUSE)
 
     async def _try_to_finish(self, endpoint: Endpoint) -> bool:

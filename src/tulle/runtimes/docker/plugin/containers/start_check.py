@@ -2,9 +2,13 @@
 
 Docker does not tell a driver which container joins a network, and ``inspect`` blocks while that container
 starts. But by ``Join``, Docker has stored the endpoint under the container's name, and lists it with the
-network (``createEndpoint`` in moby 28's libnetwork/network.go). That takes a request, which is only made
-while this host has a container without endpoints that would be refused, or that is not described yet, and
-until Docker has listed its containers to a new daemon.
+network (``createEndpoint`` in moby 28's libnetwork/network.go).
+
+That lookup delays the start, so it is made only if the starting container could be refused:
+
+- A container that has no endpoints yet would be refused.
+- The inventory has not described a container yet.
+- Docker has not listed its containers to this daemon yet.
 
 A container that cannot be identified is never refused. That is the case while Docker itself starts, because
 its API is silent until it has started the containers with a restart policy.
@@ -39,6 +43,8 @@ class _Network(msgspec.Struct, frozen=True):
 
 
 class StartCheck:
+    """Checks each container in the driver's ``Join`` call, whose error fails the start."""
+
     def __init__(
         self,
         engine: DockerClient,
@@ -95,7 +101,9 @@ class StartCheck:
             return None
 
     def _patience(self) -> float:
-        """Seconds to wait for Docker. While it boots, it starts only containers with a restart policy."""
+        """Seconds to wait for Docker. Without its events, Docker may be booting, and would not respond at
+        all. That is likely only if a stopped container has a restart policy, because a booting Docker starts
+        no others."""
         if self._is_connected():
             return TIMEOUT
         stopped = (each for each in self._inventory if not self._inventory.endpoints_of(each))

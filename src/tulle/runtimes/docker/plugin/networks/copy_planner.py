@@ -1,13 +1,15 @@
 """Gathers the facts from which the pure ``network_plan`` decides which copies an engine gets or loses.
 
-Each copy gets a ``State``. These states keep it only under a condition:
+Each copy gets a ``State``. In three states, further facts decide whether the copy stays:
 
-- ``MAY_COLLIDE`` and ``MAY_SWAP``: the copy works, but uses Docker's IPAM driver. It is replaced unless it is
-  *pinned*: a container refers to it by its Docker ID, which a new copy lacks. For a moment,
-  its stopped containers cannot start. So ``MAY_SWAP`` is replaced only if other hosts need the network, where
-  a client can outlive a service. Until a container has run on it, the copy is left to ``ipam_change``.
-- ``JUST_REMOVED``: its cluster network was removed since the previous plan. It stays until the next plan,
-  because a user may be replacing that network.
+- ``MAY_COLLIDE``: the copy works, but uses Docker's IPAM driver. It is replaced unless it is *pinned*: a
+  container refers to it by its Docker ID, and would not start on a new copy.
+- ``MAY_SWAP``: the same, but the replacement is less urgent, and stopped containers cannot start for a moment
+  afterwards. So the copy is replaced only if it has stopped containers, no running ones, and other hosts need
+  the network, because only a client on another host outlives a service. ``ipam_change`` replaces a copy on
+  which no container has run.
+- ``JUST_REMOVED``: the cluster network was removed since the previous plan. The copy stays until the next
+  plan, because a user may be replacing that network.
 
 A record's ``ident`` is the copy's Docker ID, and ``network_id`` is the cluster network's ID.
 """
@@ -34,6 +36,8 @@ START_TIME = 5.0
 
 
 class CopyPlanner:
+    """Makes one plan for each reconcile pass of ``isolated_network_sync``."""
+
     def __init__(
         self,
         engine: DockerClient,
@@ -80,10 +84,11 @@ class CopyPlanner:
         return network_plan.plan(copies, cluster, with_containers, self._records.removed_here, starting)
 
     def _stays(self, copy: Copy, with_containers: set[str]) -> bool:
+        """Whether a copy with Docker's IPAM driver must be kept for now: see the module's docstring."""
         if copy.docker_id in self.pinned:  # only REPLACEABLE copies get pinned
             return True
-        is_stopped = copy.docker_id in with_containers and not self._networks.used(copy.network_id)
-        return copy.state is State.MAY_SWAP and not is_stopped
+        has_only_stopped = copy.docker_id in with_containers and not self._networks.used(copy.network_id)
+        return copy.state is State.MAY_SWAP and not has_only_stopped
 
     def needs_replacement(self, record: NetworkRecord) -> bool:
         """Whether a copy is due for replacement, judged without asking the engine."""
@@ -95,6 +100,7 @@ class CopyPlanner:
         return self._networks.used(network_id) and docker_id not in self._merger.vacated
 
     def _compare(self, record: NetworkRecord, listed: ListedNetwork) -> Copy:
+        """The copy with its state, and with the name of the cluster network that would replace it."""
         channel = self._networks.channel
         network = channel.live.get(record.network_id)
         is_newly_orphaned = network is None and record.ident not in self._orphaned_before

@@ -26,11 +26,13 @@ from tulle.runtimes.docker.client import SWARM_TIMEOUT, Info
 MAX_DELAY = SWARM_TIMEOUT
 """Seconds after which Docker continues in any case."""
 FILE_SHARE = 8
-"""Each lease takes a file descriptor, and leases may use 1/8 of them. Beyond that, older files get none."""
+"""Each lease takes a file descriptor. Leases may use 1/8 of the process's limit, so old files may get
+none."""
 READ_TIME, PAUSE = 0.2, 0.005
 """Seconds to wait for a file that Docker is reading, which cannot be leased, and between two attempts."""
 MAX_SIZE = 128 * 1024
-"""Bytes. containerd stores layers beside the manifests and configurations, and most layers are larger."""
+"""Larger files are not leased: containerd stores layers beside the manifests and configurations, and most
+layers are larger."""
 
 CONTAINERD_CONFIG, _CONTAINERD_ROOT = Path("/etc/containerd/config.toml"), "/var/lib/containerd"
 CONTAINERD_SOCKET = Path("/run/containerd/containerd.sock")
@@ -39,9 +41,9 @@ _BLOBS = "io.containerd.content.v1.content/blobs/sha256"
 
 @asynccontextmanager
 async def delayed_containers(engine: Info) -> AsyncIterator[bool]:
-    """In the block, Docker's creation of containers waits, for ``MAX_DELAY`` at most.
+    """Make Docker's creation of containers wait until the block ends, for ``MAX_DELAY`` at most.
 
-    Yields whether that is so for every image.
+    Yields True if the files of all images are leased, and False if some creations may not wait.
     """
     failures.resolved("file leases")
     with ExitStack() as leases:
@@ -55,6 +57,8 @@ async def delayed_containers(engine: Info) -> AsyncIterator[bool]:
 
 
 async def _lease_all(paths: list[Path], leases: ExitStack) -> bool:
+    """Lease the newest files, up to the limit. Returns whether there were files, and all of them are
+    leased."""
     limit = file_limit() // FILE_SHARE
     remaining = set(paths[-limit:])
 
@@ -70,7 +74,7 @@ async def _lease_all(paths: list[Path], leases: ExitStack) -> bool:
 
 
 def _image_files(engine: Info) -> list[Path]:
-    """The oldest first."""
+    """The files that may be an image's manifest or configuration, the oldest first."""
     modified: dict[Path, float] = {}
     for directory in _image_directories(engine):
         for path in directory.glob("*"):

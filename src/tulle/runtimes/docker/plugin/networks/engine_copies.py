@@ -37,7 +37,7 @@ class EngineCopies:
         self._engine, self._networks, self._ipam = engine, networks, ipam
         self._driver, self._status = driver, status
         self.local_names: set[str] = set()
-        """The names of the engine's networks that are no copies."""
+        """The names of the engine's networks that are not copies, such as its bridges."""
         self.removing: set[str] = set()
         """The Docker IDs of the copies that tulle is removing. Docker reports that like a user's removal."""
 
@@ -45,8 +45,8 @@ class EngineCopies:
         return f"{network.name}.{self._driver}" if network.name in self.local_names else network.name
 
     async def create(self, network: Network, attachable: bool = False) -> None:
-        """Create the engine's copy of a network. ``attachable``: a user has asked for that in this engine.
-        It changes nothing for other hosts.
+        """Create the engine's copy of a network. ``attachable``: the Docker network that it replaces had
+        ``--attachable``, which this copy keeps even if the cluster's definition lacks it.
         """
         wanted = creation_request(network, self.name_of(network), DRIVER, uses_ipv6())
         if attachable:

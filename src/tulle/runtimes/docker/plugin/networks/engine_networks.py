@@ -73,7 +73,7 @@ class ListedNetwork(msgspec.Struct, frozen=True, rename="pascal"):
         return [IPv4Network(config.subnet, strict=False) for config in self.ipv4_configs()]
 
     def overlaps(self, other: ListedNetwork) -> bool:
-        """Whether they have addresses in common."""
+        """Whether the two networks have IPv4 addresses in common."""
         return any(subnet.overlaps(another) for subnet in self.subnets() for another in other.subnets())
 
     def as_network(self, driver: str, largest_mtu: int, multicast: bool, ipv6: bool = True) -> NetworkRecord:
@@ -140,7 +140,8 @@ async def remove_network(engine: DockerClient, ident: str) -> None:
 
 
 async def inspect_network(engine: DockerClient, ident: str, timeout: float = TIMEOUT) -> ListedNetwork | None:
-    """One network; None if the engine does not have it (yet). Raises as ``list_networks``."""
+    """A network by ID or name; None if the engine does not have it. Raises EngineUnreachable,
+    EngineRefused."""
     return await unless_missing(engine.get(f"/networks/{ident}", ListedNetwork, timeout=timeout))
 
 

@@ -15,8 +15,9 @@ from tulle.runtimes.docker.plugin.networks.network_records import KEEP_ID
 _TESTCONTAINERS = "org.testcontainers"
 
 MIN_DIVIDED_SIZE = 64
-"""In a smaller subnet, a host's share is too small to start a project while other hosts are unreachable. Such
-a network always keeps Docker's allocator, so two hosts that create it independently get two networks."""
+"""The fewest addresses that tulle divides among the hosts. In a smaller subnet, a host's share is too small
+to start a project while other hosts are unreachable. Such a network always keeps Docker's allocator, so two
+hosts that create it independently get two networks."""
 
 
 def keeps_dockers_ipam(listed: ListedNetwork, network: Network) -> bool:
@@ -25,13 +26,18 @@ def keeps_dockers_ipam(listed: ListedNetwork, network: Network) -> bool:
 
 
 def can_divide(network: Network) -> bool:
-    """Whether tulle's allocator can serve a network as well as Docker's, which applies every ``ip_range``."""
+    """Whether tulle's allocator can take Docker's place: it applies the network's ``ip_range``, if there is
+    one, and has enough addresses to divide among the hosts."""
     return network.ip_range in (None, network.pool) and network.pool.num_addresses >= MIN_DIVIDED_SIZE
 
 
 def keeps_id(network: ListedNetwork) -> bool:
-    """Docker does not tell who the client is. But its command line always sends IPAM options, even none
-    (``createIPAMConfig`` in docker/cli 28's cli/command/network/create.go)."""
+    """Whether a network must keep its ID: the option ``KEEP_ID`` says so, or an API client has created it.
+
+    Docker does not tell which client that was. But its command line always sends IPAM options, even if they
+    are empty (``createIPAMConfig`` in docker/cli 28's cli/command/network/create.go), and Compose adds
+    labels.
+    """
     is_from_command_line = network.ipam.options is not None and _TESTCONTAINERS not in (network.labels or ())
     is_used_by_name = is_from_command_line or bool(compose_project(network.labels))
     return switch(network.options or {}, (KEEP_ID,), default=not is_used_by_name)

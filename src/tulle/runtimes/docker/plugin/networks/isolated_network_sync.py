@@ -14,7 +14,9 @@ subnet is replaced immediately.
 tulle stores a *record* of each Docker network. Its ``ident`` is the Docker ID, its ``network_id`` links it to
 a cluster network, and ``own_ipam`` says that it has tulle's IPAM driver. Its scope is ISOLATED (a copy),
 SHARED (a *part* of the shared network), UNPUBLISHED (just created by a user) or UNKNOWN (the record was
-lost). Docker removes unused networks with ``prune``, and tulle restores those that are needed.
+lost).
+
+Docker's ``prune`` commands also remove networks that stopped containers still need. tulle restores those.
 """
 
 import asyncio
@@ -102,7 +104,8 @@ class IsolatedNetworkSync(NetworkSync):
         self._merger = NetworkMerger(engine, networks, disconnect)
         self._planner = CopyPlanner(engine, networks, records, self._copies, self._merger)
         self._pruned_parts: dict[str, ListedNetwork] = {}
-        """The pruned parts of the shared network, by Docker ID. Only this host knows them."""
+        """The parts of the shared network that a prune has removed, by Docker ID. No other host could restore
+        them."""
         self._listed: Mapping[str, ListedNetwork] = {}
         """The networks of the engine when it was last synchronized."""
         self._subnet_shortage: list[Problem] = []
@@ -128,9 +131,11 @@ class IsolatedNetworkSync(NetworkSync):
         return record
 
     def link_created(self, record: NetworkRecord) -> NetworkRecord:
-        """The record of a network that the engine is creating, linked to ours if we asked for it.
+        """The record of a network that the engine is creating. If that is the copy which tulle has requested,
+        the record is linked to its cluster network.
 
-        The subnet identifies it: the driver does not get its name, and options must not change for Compose.
+        Only the subnet identifies the copy. The driver does not get the name, and an extra option as a marker
+        would make Compose take the network for changed.
         """
         creating = self._ipam.creating  # the network of which tulle is creating a copy
         if record.own_ipam and creating is not None and creating.range == record.subnet:
@@ -173,6 +178,7 @@ class IsolatedNetworkSync(NetworkSync):
             self._user_creations.discard(ident)
 
     async def _replace_new(self, listed: ListedNetwork, network: Network) -> None:
+        """Replace a Docker network that a user has created by a copy of its cluster network."""
         record = self._records.get(listed.id)
         await self._records.saved()  # first, because after the removal only the definition is left
         self._copies.local_names.discard(listed.name)
@@ -285,7 +291,7 @@ class IsolatedNetworkSync(NetworkSync):
             for record in self._records.all()
             if record.scope is Scope.ISOLATED and record.ident in self._listed
         }
-        self._copies.local_names = {  # of the networks that are no copies
+        self._copies.local_names = {  # of the networks that are not copies
             listed.name for listed in self._listed.values() if listed.id not in records
         }
         # A network that a user has removed on this host is marked, until the cluster has removed it too.
@@ -305,7 +311,7 @@ class IsolatedNetworkSync(NetworkSync):
                 await self.status.attempt(listed.id, partial(self.publish, listed.id), describe)
 
     async def _apply(self, action: Action, records: Mapping[str, NetworkRecord]) -> bool:
-        """Returns whether to plan again soon."""
+        """Carry out one action of the plan. Returns whether to plan again soon."""
         match action:
             case Remove(docker_id):
                 await self._copies.remove(records[docker_id], self._listed[docker_id].name)
@@ -318,6 +324,7 @@ class IsolatedNetworkSync(NetworkSync):
                 return True
 
     def _may_create(self, network: Network) -> bool:
+        """Whether a planned copy can be created now. Users may have changed networks since the plan."""
         is_replacement = any(listed.name == network.name for listed in self._listed.values())
         if self._user_creations and not is_replacement:
             return False  # the user's network may have this name, and older engines would accept both
@@ -341,8 +348,8 @@ class IsolatedNetworkSync(NetworkSync):
         return {name: here for name, here in names.items() if here != name}
 
     def problems(self) -> list[Problem]:
-        """Which cluster-wide networks containers here cannot join, or not by their name, whether they
-        leave Docker too few subnets, and where Docker chooses addresses."""
+        """The problems for ``status``: renamed copies, a shortage of Docker's subnets, and networks on which
+        Docker chooses the addresses."""
         renamed = [renamed_network(*names, self._listed.values()) for names in self.renamed().items()]
         return [*renamed, *self._subnet_shortage, *self._unstable_addresses()]
 

@@ -36,7 +36,8 @@ REPLACEMENT_TIME = 3.0
 
 
 class NetworkLifecycle:
-    """``name_here`` returns the name of a network in this engine."""
+    """Tracks this host's needs and pending removals. ``name_here`` returns a network's name in this
+    engine."""
 
     def __init__(
         self,
@@ -55,10 +56,11 @@ class NetworkLifecycle:
         """The pending removals and when they are due, by network ID."""
 
     async def read_needs(self, list_all: bool = False) -> Sequence[Summary]:
-        """Update this host's needs, and restore the pruned networks among them. Returns the list.
+        """Update this host's needs from Docker's containers, and restore the needed networks that were
+        pruned. Returns the containers that it has listed.
 
-        Docker's list takes longer with each container. So unless ``list_all``, it omits the networks that
-        stay needed in any case, because containers are running on them.
+        Docker's list takes longer with each container. So without ``list_all``, this skips the networks with
+        running containers, which are needed in any case.
         """
         channel = self._networks.channel
         async with self._listing:  # an older list must not replace a newer one
@@ -80,8 +82,11 @@ class NetworkLifecycle:
         return containers
 
     def _ids_by_name(self) -> dict[str, str]:
-        """Only the name tells the network of a container that has never started, or whose copy was removed.
-        The network that owns a name now takes precedence over an earlier one that this host knows."""
+        """The IDs of the cluster's networks, by their names in this engine.
+
+        Only the name tells the network of a container that has never started, or whose copy was removed.
+        The network that owns a name now takes precedence over an earlier one that this host knows.
+        """
         channel = self._networks.channel
         known_ids = *self.needs.needed, *(record.network_id for record in self._records.all())
         known = filter(None, map(channel.live_or_pruned, known_ids))
@@ -116,7 +121,8 @@ class NetworkLifecycle:
                 self._expect_creation(network)
 
     def _removal_by_name(self, network: Network, containers: Sequence[Summary]) -> Removal:
-        """``down`` removes a project's containers before its networks, and ``up`` keeps them."""
+        """Infer which command has removed a network, if it was not a prune. ``compose down`` removes a
+        project's containers first, whereas ``compose up`` keeps them while it replaces a changed network."""
         project = compose_project(network.labels)
         if not project or any(compose_project(container.labels) == project for container in containers):
             return Removal.BY_NAME

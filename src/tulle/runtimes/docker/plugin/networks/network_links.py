@@ -10,7 +10,8 @@ from tulle.runtimes.docker.plugin.networks.network_records import NetworkRecord,
 
 
 class NetworkLinks:
-    """Networks from version 0.7 or earlier keep the interface name ``tulle0`` on all hosts."""
+    """Also tracks the *legacy* networks, from tulle 0.7 or earlier, whose containers keep the interface name
+    ``tulle0`` instead of ``eth0`` on all hosts."""
 
     def __init__(self, networks: IsolatedNetworks, records: NetworkRecords) -> None:
         self._networks, self._records = networks, records
@@ -21,7 +22,7 @@ class NetworkLinks:
         """The record with the ID and the gateway of its cluster-wide network. Docker's own gateway setting
         is ignored: Docker reports one even if the user chose none, and the host is the gateway.
 
-        A network keeps the name ``tulle0`` when the engine gets it again.
+        A new copy of a legacy network keeps the interface name ``tulle0``.
         """
         is_legacy = network.id in self._legacy or network.id in self._networks.channel.hosts.legacy_networks()
         return msgspec.structs.replace(

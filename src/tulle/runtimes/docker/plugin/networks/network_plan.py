@@ -1,7 +1,7 @@
 """Decides which isolated networks an engine must create and remove. ``isolated_network_sync`` applies that.
 
-The engine should have one copy of each cluster-wide network. It has more if a user creates one at the same
-time, or if the local name has to change. This module does no I/O.
+The engine should have one copy of each cluster-wide network. It has more if a user and tulle create the
+network concurrently, or if the local name has to change. This module does no I/O.
 """
 
 from collections.abc import Collection, Mapping, Sequence
@@ -113,7 +113,7 @@ def pinned(copies: Sequence[Copy], id_prefixes: Collection[str]) -> set[str]:
 
 
 def _kept(copies: Sequence[Copy], with_containers: Collection[str]) -> set[Copy]:
-    """The usable copies that have containers, and at least one current copy of each network that has any."""
+    """The usable copies that have containers, plus one CURRENT copy of each network that has such a copy."""
     usable = [copy for copy in copies if copy.state in (State.CURRENT, State.MISNAMED)]
     in_use = [copy for copy in usable if copy.docker_id in with_containers]
     # Later entries win, so a copy with containers is preferred.
@@ -139,7 +139,7 @@ def compare(
         return State.OUTDATED
     if channel.find(network.name) is not network and not is_used:
         return State.OUTDATED  # another network has this name on all hosts
-    if record.own_ipam or (had_endpoint and is_used):
+    if record.own_ipam or (had_endpoint and is_used):  # Docker would not remove a copy that is in use
         return State.CURRENT
     if network.engine != own_name:
         return State.OUTDATED  # Docker's IPAM driver may allocate only in the engine that created the network
@@ -155,6 +155,7 @@ def _may_collide(network: Network, ip_ranges: Sequence[IPv4Network], channel: Ne
     pool = network.pool
     if pool.num_addresses < MIN_POOL_SIZE:  # other hosts allocate nothing
         return any(address in pool for address in channel.hosts.held_elsewhere(network))
+    # ``lowest``: the part of the pool in which Docker's first choices lie, normally its lowest quarter.
     lower_half, lowest = next(pool.subnets()), next(pool.subnets(2))
     if pool[2] not in lowest:  # in a /29, Docker's first address is in the second quarter
         lowest = lower_half

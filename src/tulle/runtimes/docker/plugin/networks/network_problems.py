@@ -121,7 +121,7 @@ def unstable_addresses(listed: ListedNetwork, network: Network) -> Problem:
 
 
 def refused_removal(name: str, error: Exception) -> Problem:
-    """Docker keeps a copy that no container uses, and so cannot get its replacement.
+    """Docker refuses to remove a copy that no container uses, so tulle cannot replace that copy.
 
     Since version 28.1, Docker can cache an endpoint again while it deletes it, if another request lists the
     network's endpoints (``getEndpointsFromStore`` in moby's libnetwork/store.go, still in 29.7). It then

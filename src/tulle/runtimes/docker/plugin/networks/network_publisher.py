@@ -47,6 +47,8 @@ FIRST_INSPECT_TIMEOUT = 1.0
 
 
 class NetworkPublisher:
+    """Finds or creates the cluster network for a user's Docker network."""
+
     def __init__(
         self,
         engine: DockerClient,
@@ -61,11 +63,14 @@ class NetworkPublisher:
         self._is_given_up = is_given_up  # whether a user has just removed a network in this engine
         self.engine_info = Info()
         self._older_than_info: set[str] = set()
-        """The Docker IDs of the networks that existed when ``engine_info`` was last read here."""
+        """The Docker IDs of the networks that existed when ``read_engine_info`` last asked the engine."""
 
     async def read_engine_info(self, ident: str) -> Info:
-        """The engine's settings for a new network. Reading them is slow, so they are read again only if its
-        subnet is none of Docker's defaults, and so may be from a new address pool. Raises UserError."""
+        """The engine's settings, for publishing the new network with this Docker ID. Raises UserError.
+
+        Reading them is slow, so they are cached. They are read again if the network's subnet is not one of
+        Docker's defaults, because the subnet may then be from a newly configured address pool.
+        """
         if ident in self._older_than_info:
             return self.engine_info
         was_read = bool(self.engine_info.docker_root_dir)
@@ -129,16 +134,19 @@ class NetworkPublisher:
     def _create(self, listed: ListedNetwork, requested: Requested, generation: int) -> Network:
         """Create a network on all hosts, in the first of these forms that is possible:
 
-        1. With Docker's subnet, and its lowest addresses for this ``engine``, if they are confirmed, or
-           the subnet is tiny and fixed.
-        2. The same, labelled as unconfirmed, if the Docker ID must stay.
-        3. Otherwise, or if the subnet must move: without an ``engine``, so all hosts allocate alike. tulle
-           also chooses the subnet if it ``is_movable``: the user chose neither subnet nor gateway.
+        1. It keeps Docker's subnet, and this host (its ``engine``) gets the lowest addresses. That needs the
+           other hosts' confirmation, unless the user has specified a subnet that is too small to divide.
+        2. The same without confirmation, and with the label ``UNCONFIRMED``, if the Docker ID must stay.
+        3. It has no ``engine``, so all hosts allocate alike. tulle also chooses another subnet if the network
+           ``is_movable``: the user chose neither subnet nor gateway.
+
+        A movable network whose subnet ``_must_move`` always gets form 3.
         """
         record = self._records.get(listed.id)
         wanted = self._definition(listed, record, generation)
         if not requested.ipv6 and can_divide(wanted) and not self._keeps_id(listed):
-            # Once tulle chooses the addresses, Docker gives its IPv6 subnet to the next bridge.
+            # Drop an IPv6 subnet that Docker has chosen. After the replacement, Docker takes that subnet for
+            # free, and would give it to the next bridge too.
             wanted = self._definition(listed.without_ipv6_subnet(), record, generation)
         is_movable = not requested.ipv4 and not wanted.gateway
         must_move = is_movable and self._must_move(wanted.range, wanted.name, self._keeps_id(listed))

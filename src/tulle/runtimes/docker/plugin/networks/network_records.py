@@ -46,7 +46,8 @@ _FIXED = {
     "com.docker.network.container_iface_prefix": ("", "use interface_name, or `tulle set --interface`"),
     "com.docker.network.enable_ipv4": ("true", "containers always have IPv4 addresses"),
 }
-"""Options of Docker's own networks that have one value here, Docker's default, and what to do instead."""
+"""Options of Docker's own networks that tulle accepts only with Docker's default value. Each has that value,
+and the advice for a user who has given another."""
 
 IGNORED = (f"{_OF_BRIDGES}name", f"{_OF_BRIDGES}default_bridge")
 """Options that only concern the host's bridge device, and mean nothing to containers."""
@@ -122,8 +123,10 @@ class RecordStore(Protocol):
 
 
 class NetworkRecords:
+    """The records of the engine's tulle networks, by Docker ID."""
+
     def __init__(self, store: RecordStore, records: Iterable[Record], default: IPv4Network | None) -> None:
-        """``default``: the default subnet of the shared network."""
+        """``default``: the default subnet of the shared network. ``records``: all stored records."""
         self._store = store
         self._default = default
         records = list(records)
@@ -171,8 +174,9 @@ class NetworkRecords:
     def routed(self, in_use: Collection[str]) -> Routed:
         """The subnets with and without the host as their default gateway.
 
-        An isolated network without a gateway that overlaps a routed network is listed only if its id is
-        ``in_use``: it has containers here. ``RoutedNetworks.by_address`` narrows it to their addresses.
+        An unrouted subnet also cuts off a routed network that overlaps it. So such an isolated network is
+        listed only while it has containers here: its Docker ID is ``in_use``. ``RoutedNetworks`` then narrows
+        the subnet to those containers' addresses.
         """
         routed = [network.subnet for network in self._known.values() if network.routed]
 
@@ -239,7 +243,8 @@ class NetworkRecords:
 
 
 def unknown_network(ident: str) -> UserError:
-    """The error is temporary, so containers with a restart policy are started later."""
+    """The error for a network without a usable record. It is temporary, so containers with a restart policy
+    are started later."""
     return UserError(
         f"tulle does not know the network {ident[:12]} yet, because its record was lost; try again in a"
         " minute, or remove the network and create it again",

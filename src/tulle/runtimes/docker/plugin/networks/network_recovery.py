@@ -41,7 +41,8 @@ from tulle.runtimes.docker.plugin.networks.network_records import NetworkRecord,
 from tulle.runtimes.docker.plugin.networks.network_status import NetworkStatus
 
 LEARNING_TIME = 30.0
-"""Seconds in which other hosts connect, and send their networks. After that, they have none of this name."""
+"""Seconds in which other hosts connect, and send their networks. After that, a network that no host has
+reported is taken not to exist elsewhere."""
 
 _REMEDY = (
     "connect this host to its cluster. If this lasts a minute longer, remove the network and create it again"
@@ -49,7 +50,8 @@ _REMEDY = (
 
 
 class NetworkRecovery:
-    """``driver`` is also the name of the default network."""
+    """Decides the scope of unknown networks. ``driver`` is the ``--plugin-name``, which the default network
+    has too."""
 
     def __init__(
         self,
@@ -131,7 +133,8 @@ class NetworkRecovery:
         return max(candidates, key=likeness, default=None)
 
     def _may_be_shared(self, listed: ListedNetwork, record: NetworkRecord) -> bool:
-        """A copy has tulle's IPAM driver too, and may have a subnet inside the shared range."""
+        """Whether a Docker network looks like a part of the shared network. tulle's IPAM driver and a subnet
+        in the shared range do not prove that, because a copy can have both."""
         if record.scope is Scope.SHARED or (record.own_ipam and listed.name == self._driver):
             return True
         is_copy = _has_copy_marks(listed.labels, listed.is_default_deny)
@@ -154,5 +157,6 @@ def _fits(candidate: Network, listed: ListedNetwork, record: NetworkRecord, may_
 
 
 def _has_copy_marks(labels: Mapping[str, str] | None, is_default_deny: bool) -> bool:
-    """Every copy inherits these from its isolated network, and no part of the shared network has them."""
+    """Whether a network is default-deny, or has tulle's own labels. A copy inherits these marks from its
+    isolated network, and no part of the shared network has them."""
     return is_default_deny or any(name.startswith(OWN_LABELS) for name in labels or ())

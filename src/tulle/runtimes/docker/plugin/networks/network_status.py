@@ -15,7 +15,8 @@ from tulle.runtimes.docker.client import EngineUnreachable
 log = logging.getLogger(__name__)
 
 MAX_BACKOFF = 10.0
-"""The most seconds between retries. It is short, because no event reports that a full disk has room again."""
+"""The limit for the seconds between retries. It is short, because no event reports that a full disk has room
+again."""
 
 
 @dataclass

@@ -49,7 +49,7 @@ class NetworkSync(ABC):
         return False
 
     def is_pinned(self, record: NetworkRecord) -> bool:
-        """Whether it is not replaced, because a container needs its Docker ID."""
+        """Whether this copy cannot be replaced, because a container needs its Docker ID."""
         return False
 
     async def allocate(self, request: NetworkAllocation) -> Response:

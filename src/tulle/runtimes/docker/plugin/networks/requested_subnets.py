@@ -31,6 +31,8 @@ class Requested(NamedTuple):
 
 
 def requested_subnets(engine: Info, network: ListedNetwork) -> Requested:
+    """Without Docker's database, the IPv4 subnet is judged by its value, and an IPv6 subnet counts as the
+    user's."""
     stored = _read(Path(engine.docker_root_dir, DATABASE), network.id)
     return stored or Requested(ipv4=_differs_from_default(engine, network), ipv6=True)
 
@@ -47,7 +49,8 @@ def configured_pools(engine: Info, subnet: IPv4Network) -> list[SubnetPool]:
 
 
 def _differs_from_default(engine: Info, network: ListedNetwork) -> bool:
-    """Docker takes its own choice from its pools, and lists it with a gateway."""
+    """Whether the IPv4 subnet cannot be Docker's choice, which is from its pools, and is listed with a
+    gateway."""
     config = network.ipv4_configs()[0]
     if not config.gateway or config.ip_range or config.auxiliary:
         return True
@@ -56,7 +59,8 @@ def _differs_from_default(engine: Info, network: ListedNetwork) -> bool:
 
 
 def _read(database: Path, docker_id: str) -> Requested | None:
-    """A record has sorted keys, so its pools are between its ID and its labels."""
+    """What Docker's database says; None if it lacks the network, or cannot be read. A network's JSON has
+    sorted keys, so its pools are between its ID and its labels."""
     try:
         content = database.read_bytes()
     except OSError as error:

@@ -62,7 +62,7 @@ class SwarmNetworks(NetworkSync):
         return {}
 
     async def admit(self, record: NetworkRecord) -> NetworkRecord:
-        """The record of a network that the engine is creating, linked to ours."""
+        """The record of a network that the engine is creating, linked to its cluster network."""
         # ``swarm``: the value of the option ``SWARM``
         isolated = self._network(record).id if record.swarm else None
         return msgspec.structs.replace(record, isolated=isolated)
@@ -78,6 +78,7 @@ class SwarmNetworks(NetworkSync):
             self.networks.remove(network)
 
     def _network(self, record: NetworkRecord) -> Network:
-        """The same on all nodes. Created again if another node has just removed it."""
+        """The cluster network for a swarm network, which all nodes derive alike. It is created if it is
+        missing, even if another node has just removed it."""
         network = Network(name=record.swarm, subnet=record.subnet_text, engine=SWARM_ENGINE)
         return self.networks.channel.live.get(network.id) or self.networks.create(network)

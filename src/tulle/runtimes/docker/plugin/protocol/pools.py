@@ -51,8 +51,8 @@ def choose_pool(
 ) -> Pool:
     """The pool for a request: the ``default`` subnet unless it names one. Raises UserError.
 
-    ``whole``: the cluster's address range. ``creating``: the isolated network that is being created in the
-    engine.
+    ``whole``: the cluster's address range; None if address allocation is off. ``creating``: the isolated
+    network that is being created in the engine.
     """
     if default is None or whole is None:
         raise UserError("address allocation is turned off here (--ipalloc-range is empty)")

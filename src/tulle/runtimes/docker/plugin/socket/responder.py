@@ -28,6 +28,7 @@ import time
 
 Response = dict[str, object]
 
+# The calls that only free resources or inform the driver. Without a daemon, they succeed without any effect.
 ACCEPTED = (
     "NetworkDriver.DeleteNetwork",
     "NetworkDriver.FreeNetwork",
