@@ -17,6 +17,7 @@ from tulle.daemon.state.password_mark import saved_salt
 from tulle.errors import StorageError
 from tulle.events import Save
 from tulle.features.claims.stored import CLONES, OWN_CLAIMS
+from tulle.features.gateways.egress_health import BEST_ROUTES
 from tulle.features.membership.ephemeral.stored_token import TOKEN_RECORD
 from tulle.features.membership.joining import MEMBERSHIP_KINDS, is_stranded, return_to_former
 from tulle.features.policy.store import StoredPolicy
@@ -47,6 +48,7 @@ KINDS = (
     TOKEN_RECORD,
     CLONES,
     OWN_CLAIMS,
+    BEST_ROUTES,
     RecordKind(
         "daemon",
         lambda record: saved_name([record]),

@@ -3,16 +3,26 @@
 A check pings the gateway's check address or, without one, probes the next hop (``host/probes/uplinks.py``).
 The result is gossiped to all hosts (``gateway_reports``), but only after ``RESULT_THRESHOLD`` equal results
 in a row, so that one lost packet causes no failover.
+
+A host notices a lost VPN by its missing route. The VPN may also fail to return after a reboot, so the state
+file has the rank of the best route to each subnet. A restart of only the daemon forgets these ranks, which is
+how a user accepts a worse route.
 """
 
 import asyncio
 from collections import deque
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import ExitStack, closing
 from ipaddress import ip_address
 
-from tulle.host.probes.uplinks import NextHops, Ping, attached_subnets
+import msgspec
+
+from tulle.core.record_kinds import RecordKind, json_of
+from tulle.events import Save
+from tulle.host.probes.uplinks import LOWEST_RANK, NextHops, Ping, RouteRank, attached_subnets
+from tulle.host.state.store import Record
 from tulle.mesh.peername import PeerName
+from tulle.node.records import saved_values
 from tulle.resources.channel import Gateway
 from tulle.resources.gateway_reports import GatewayReports
 
@@ -21,11 +31,28 @@ PING_TIMEOUT = 1.0
 RESULT_THRESHOLD = 3
 """Consecutive equal results that change the report. A failover ends the connections through this host."""
 
+_KIND, _KEY = "daemon", "gateway-routes"
+_Ranks = dict[str, RouteRank]
+BEST_ROUTES = RecordKind(_KIND, json_of(_Ranks), key=_KEY)
+
 
 class EgressHealth:
-    """``obstacle``: why this host cannot be a gateway at all, or ""."""
+    """``obstacle``: why this host cannot be a gateway at all, or "". ``keep`` queues a record for the state
+    file. ``is_after_reboot``: this is the first daemon since the machine has booted."""
 
-    def __init__(self, me: PeerName, reports: GatewayReports, obstacle: str) -> None:
+    def __init__(
+        self,
+        me: PeerName,
+        reports: GatewayReports,
+        obstacle: str,
+        records: Iterable[Record],
+        keep: Callable[[Save], None],
+        is_after_reboot: bool,
+    ) -> None:
+        self._keep = keep
+        self._stored_ranks = msgspec.json.decode(next(saved_values(records, _KIND, _KEY), b"{}"), type=_Ranks)
+        self._ranks_before_reboot = self._stored_ranks if is_after_reboot else {}
+        """Only the first check uses these, so that they do not apply to a gateway that a user adds later."""
         self._obstacle = obstacle
         self._me = me
         self._reports = reports
@@ -36,8 +63,11 @@ class EgressHealth:
     async def check(self, gateways: Sequence[Gateway]) -> None:
         """Check each of these once. Raises OSError."""
         unpinged = [gateway for gateway in gateways if not gateway.check]
+        ranks, self._ranks_before_reboot = self._ranks_before_reboot, {}
         self._next_hops = {
-            gateway: self._next_hops.get(gateway) or NextHops(gateway.subnet) for gateway in unpinged
+            gateway: self._next_hops.get(gateway)
+            or NextHops(gateway.subnet, ranks.get(str(gateway.subnet), LOWEST_RANK))
+            for gateway in unpinged
         }
         self._results = {
             gateway: self._results.get(gateway, deque(maxlen=RESULT_THRESHOLD)) for gateway in gateways
@@ -46,6 +76,13 @@ class EgressHealth:
         found |= await _ping([gateway for gateway in gateways if gateway.check])
         for gateway, problem in found.items():
             self._record(gateway, self._obstacle or problem)
+        self._store_ranks()
+
+    def _store_ranks(self) -> None:
+        ranks = {str(gateway.subnet): hops.best_rank for gateway, hops in self._next_hops.items()}
+        if ranks != self._stored_ranks:
+            self._stored_ranks = ranks
+            self._keep(Save(_KIND, _KEY, msgspec.json.encode(ranks) if ranks else None))
 
     def _probe_next_hops(self) -> dict[Gateway, str]:
         attached = attached_subnets()

@@ -28,6 +28,10 @@ _ECHO = struct.Struct("!BBHI")
 _ICMP = {4: (socket.IPPROTO_ICMP, 8, 0), 6: (socket.IPPROTO_ICMPV6, 128, 129)}
 """The protocol, and the types of request and reply."""
 
+RouteRank = tuple[bool, bool]
+"""Whether a route is for IPv4, and whether it is more specific than a default route. Higher is better."""
+LOWEST_RANK: RouteRank = False, False
+
 
 def attached_subnets() -> dict[Subnet, int]:
     """The subnets in which this host has an address, with the index of the link. Blocking. Raises OSError."""
@@ -71,11 +75,11 @@ class NextHops:
     IPv4.
     """
 
-    def __init__(self, subnet: Subnet) -> None:
+    def __init__(self, subnet: Subnet, best_rank: RouteRank = LOWEST_RANK) -> None:
         self._subnet = subnet
         self._witnesses: list[str] = []
-        self._best_rank = False, False
-        """Of the best route so far: whether it was for IPv4, and whether it was no default route."""
+        self.best_rank = best_rank
+        """The rank of the best route so far."""
 
     def problem(self, attached: dict[Subnet, int]) -> str:
         """Why the path does not work; "" if it may. Starts the probes for the next call. Blocking. Raises
@@ -94,9 +98,9 @@ class NextHops:
             is_ipv4 = entry.family == socket.AF_INET
             is_specific = not entry.is_default and self._subnet != INTERNET
             rank = is_ipv4, is_specific
-            if rank < self._best_rank:
+            if rank < self.best_rank:
                 return RouteFailure.WORSE_ROUTE
-            self._best_rank = rank
+            self.best_rank = rank
             return self._probe_witnesses(rtnl, route)
 
     def _probe_witnesses(self, rtnl: Rtnl, route: Route) -> str:
