@@ -34,6 +34,7 @@ class MeshConfig:
     - ``host_key``: the public key of this host, empty if it has none.
     - ``moves``: how often this host's state directory was started on another machine, which tells a host from
       its clone (``mesh.moves``). This is the value at the daemon's start.
+    - ``move_proof``: this host's signed count of moves (``mesh.moves``); empty if it has never moved.
     - ``cluster_options``: the options that a joining host needs too, as JSON for the handshake; may be empty.
     - ``version``: the version of tulle, for the handshake.
     """
@@ -55,6 +56,7 @@ class MeshConfig:
     address_book: Mapping[PeerName, HostAddresses] = field(default_factory=dict)
     max_link_timer: float = math.inf
     moves: Moves = field(default_factory=Moves)
+    move_proof: str = ""
     version: str = OLDEST_PEER_NAME
 
     def trusts(self, ip: str) -> bool:

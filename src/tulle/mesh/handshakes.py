@@ -51,8 +51,9 @@ SessionFactory = Callable[[bool, Mapping[str, str], bytes | None, bytes], Sessio
 IN_SERVICE_AFTER = 60.0
 """A host is *in service* while one of its links has been up for this many seconds.
 
-Such a host ignores the claim that it is a clone, unless its own move is pending: a compromised host must not
-be able to stop the running hosts. A machine that was really replaced hears the claim sooner.
+Such a host ignores the claim that it is a clone, unless its own move is pending: a clone that has completed
+its move in a test network must not stop its running original. A machine that was really replaced hears the
+claim sooner.
 """
 
 
@@ -141,22 +142,23 @@ class Handshakes:
         link_age = now.mono - old.up_since
         old_moves, new_rank = old.hello.moves.after(link_age, self._moves), duplicate.hello.moves.rank
         old_loses = old_moves.rank < new_rank and (old_moves.pending or link_age < PROBATION)
-        loser = old if old_loses else duplicate
+        loser, winner = (old, duplicate.hello) if old_loses else (duplicate, old.hello)
+        is_clone = old_loses or new_rank < old_moves.rank  # otherwise the ranks decide nothing
         dial_target = self._connector.target_of(loser)
-        self.refuse(loser, Unacceptable(CLONE if old_loses or new_rank < old_moves.rank else text), now)
+        self.refuse(loser, Unacceptable(f"{CLONE} {winner.move_proof}".rstrip() if is_clone else text), now)
         if dial_target is not None:
             dial_target.peer = None
 
-    def found_clone(self, witness: str, now: Instant) -> None:
+    def found_clone(self, witness: str, proof: str, now: Instant) -> None:
         """Handle the claim that this machine is a clone: emit ``IsClone``, unless this host is in service and
         has no pending move.
 
         ``witness`` is the IP address of the host that makes the claim. It either has our peer ID with a
-        higher rank, or has seen such a host.
+        higher rank, or has seen such a host. ``proof`` is the move proof of the higher-ranking machine.
         """
         is_in_service = any(now.mono - link.up_since >= IN_SERVICE_AFTER for link in self._links.up.values())
         if self.update_moves(now).pending or not is_in_service:
-            self._emit(IsClone(witness))
+            self._emit(IsClone(witness, proof))
 
     def update_moves(self, now: Instant) -> Moves:
         """Complete this host's pending move if a link has lasted long enough. Returns the current moves."""
@@ -191,7 +193,7 @@ class Handshakes:
             text = _same_name_text("this host", _host_of(link), theirs.name)
             self._problems.note(ProblemKind.NAMES, text, now.mono, _host_of(link), shared_id=theirs.name)
             if theirs.moves.rank > self._moves.rank:
-                self.found_clone(link.remote[0], now)
+                self.found_clone(link.remote[0], theirs.move_proof, now)
         if dial_target is not None and dial_target.link is link:
             dial_target.peer = theirs.name
         check_identity(self._config, theirs)

@@ -153,8 +153,8 @@ class Inbound:
         if reason == Planned.IDLE:
             self._lifecycle.remove(link, Planned.IDLE, now, DialFailure.SILENT)
             return
-        if reason == CLONE:
-            self._handshakes.found_clone(link.remote[0], now)
+        if reason.startswith(CLONE):
+            self._handshakes.found_clone(link.remote[0], reason.removeprefix(CLONE).strip(), now)
         self._lifecycle.remove(link, f"refused by the peer: {reason}", now, DialFailure.REJECTED)
 
     def _handle_control(self, link: Link, message: Control) -> None:

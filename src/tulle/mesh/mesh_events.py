@@ -128,9 +128,11 @@ class IsClone(msgspec.Struct, frozen=True):
     (``mesh.moves``).
 
     ``witness`` is the IP address of the host that says so.
+    ``proof``: that machine's move proof (``mesh.moves``), not yet verified; empty if it has none.
     """
 
     witness: str
+    proof: str = ""
 
 
 class HostAddresses(msgspec.Struct, frozen=True):

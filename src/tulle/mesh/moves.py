@@ -8,6 +8,10 @@ with the lower ``rank`` is the copy:
 2. The move is *completed* once a link of the new machine has lasted long enough, which shows that the
    original is gone. That raises the rank. The new machine has the current data by now, so the original loses
    if it boots again.
+
+A third host, the *witness*, usually tells the loser, and a compromised witness could lie. So each machine
+that has moved sends a *move proof*: its count of completed moves, signed with the host key, which only the
+two machines have. The mesh passes the winner's proof on to the loser, whose daemon verifies it.
 """
 
 from typing import NamedTuple

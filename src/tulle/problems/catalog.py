@@ -52,9 +52,9 @@ class Code(Enum):
     STATE_MOVED = (
         Severity.INFO,
         "The state was written on another machine: it was restored, moved or cloned.",
-        "After a restore or a move, keep the previous machine off until `tulle logs` says that the move is"
-        " complete, usually after an hour; otherwise this machine stops. The note ends at the daemon's next"
-        f" start. On a clone, {REJOIN}.",
+        "After a restore or a move, keep the previous machine off until this note ends, usually after an"
+        " hour; otherwise this machine stops. On a host without other hosts, the note ends at the daemon's"
+        f" next start. On a clone, {REJOIN}.",
     )
     SERVICE_DISABLED = (
         Severity.INFO,

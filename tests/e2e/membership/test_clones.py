@@ -6,10 +6,11 @@ from contextlib import closing
 
 from lab import Host, Lab, wait_until
 from lab.address_space import wait_for_address_space
-from testlib.advice import Advice, enter, followed
+from testlib.advice import Advice, enter, followed, provoked
 from tulle.daemon.state.clones import CLONE_FILE
 from tulle.daemon.state.identity import machine_record, this_machine
 from tulle.host.state.store import STATE_FILE, Store
+from tulle.mesh.links.handshake import CLONE
 from tulle.problems import Code
 
 SHORT_PROBATION = """import sys
@@ -18,6 +19,18 @@ if "tulle.daemon" in sys.orig_argv:
     from tulle.mesh import moves
     moves.PROBATION, clones.MOVE_CHECK_INTERVAL = 2.0, 0.5
 """
+CALLS_ALL_CLONES = """import sys
+if "tulle.daemon" in sys.orig_argv:
+    from tulle.mesh import handshakes
+    def refuse(*_):
+        raise handshakes.Unacceptable(handshakes.CLONE)
+    handshakes.Handshakes._check_compatible = refuse
+"""
+
+
+def with_patch(host: Host, code: str) -> None:
+    (host.directory / "sitecustomize.py").write_text(code)
+    host.daemon_wrapper = ["env", f"PYTHONPATH={host.directory}"]
 
 
 def assert_traffic_flows(one: Host, two: Host, name: str = "new") -> None:
@@ -93,10 +106,15 @@ def test_a_clone_stays_out_while_its_original_restarts(lab: Lab) -> None:
 def test_the_previous_machine_stops_after_a_completed_move(lab: Lab) -> None:
     one, previous, moved = cloned(lab)
     previous.stop()
-    (moved.directory / "sitecustomize.py").write_text(SHORT_PROBATION)
-    moved.daemon_wrapper = ["env", f"PYTHONPATH={moved.directory}"]
     moved.launch(one)
+    moved.stop()
+    moved.relaunch()
+    assert "another machine" in provoked(Code.STATE_MOVED, moved.report()), "the move is still pending"
+    moved.stop()
+    with_patch(moved, SHORT_PROBATION)
+    moved.relaunch()
     wait_until(lambda: "the move to this machine is complete" in moved.log.read_text())
+    assert "another machine" not in moved.view("status")
     moved.stop()
     moved.daemon_wrapper = []
     moved.relaunch()
@@ -111,6 +129,21 @@ def test_the_previous_machine_stops_after_a_completed_move(lab: Lab) -> None:
     lab.wait_connected([one, previous])
     moved.begin_launch(one)
     refusal_of_clone(moved)
+
+
+def test_a_host_that_was_never_copied_ignores_the_verdict(lab: Lab) -> None:
+    liar, host = lab.cluster(2)
+    for each in (liar, host):
+        each.stop()
+    with_patch(liar, CALLS_ALL_CLONES)
+    liar.relaunch()
+    host.relaunch()
+    wait_until(lambda: CLONE in host.view("targets") + host.view("connections"), 60, "it was called a clone")
+    assert not (host.state / CLONE_FILE).exists()
+    liar.stop()
+    liar.daemon_wrapper = []
+    liar.relaunch()
+    lab.wait_connected([liar, host])
 
 
 def test_a_clone_that_starts_first_loses_when_its_original_returns(lab: Lab) -> None:

@@ -17,6 +17,8 @@ from tulle.node.records import saved_values
 _KIND, _PEER_ID, _MACHINE, _BRIDGE = "daemon", "name", "machine", "bridge"  # a record kind and its keys
 _PENDING_MOVES, _COMPLETED_MOVES = "moves", "completed-moves"
 _MACHINE_FILES = (Path("/etc/machine-id"), Path("/sys/class/dmi/id/product_uuid"))
+_BOARD_SERIAL = Path("/sys/firmware/devicetree/base/serial-number")
+"""A board such as a Raspberry Pi has no DMI, and a copy of its SD card has the same machine ID."""
 _LOCALLY_ADMINISTERED, _MULTICAST = 0x02 << 40, 0x01 << 40
 
 
@@ -66,8 +68,15 @@ def saved_bridge(records: Iterable[tuple[str, str, bytes]]) -> str | None:
     return next((value.decode(errors="replace") for value in saved_values(records, _KIND, _BRIDGE)), None)
 
 
-def this_machine(files: Iterable[Path] = _MACHINE_FILES) -> bytes:
-    """A digest that differs between a machine and one with a copy of its disk; empty if there are no ids."""
+def this_machine(files: Iterable[Path] = _MACHINE_FILES, board_serial: Path = _BOARD_SERIAL) -> bytes:
+    """A digest that differs between a machine and one with a copy of its disk; empty if there are no ids.
+
+    The digest of the board's serial number is a suffix, so that 0.16's record without it still matches.
+    """
+    return _digest(files) + _digest([board_serial])
+
+
+def _digest(files: Iterable[Path]) -> bytes:
     ids = [path.read_bytes().strip() for path in files if _readable(path)]
     return blake2b(b"\0".join(ids), digest_size=16).hexdigest().encode() if any(ids) else b""
 
@@ -79,8 +88,8 @@ def machine_record(machine: bytes) -> Record:
 
 def made_elsewhere(records: Iterable[tuple[str, str, bytes]], machine: bytes) -> bool:
     """Whether another machine wrote these records."""
-    machines = list(saved_values(records, _KIND, _MACHINE))
-    return any(machines) and bool(machine) and machine not in machines
+    stored = next(saved_values(records, _KIND, _MACHINE), b"")
+    return bool(machine) and not machine.startswith(stored)
 
 
 def count_moves(records: Sequence[Record], machine: bytes) -> Moves:

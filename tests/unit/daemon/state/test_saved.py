@@ -81,7 +81,7 @@ def test_a_copy_of_a_machine_is_another_machine(tmp_path: Path) -> None:
     assert original == this_machine((disk, board)) != b""
     board.write_text("second\n")
     copy = this_machine((disk, board))
-    assert this_machine((missing,)) == b""
+    assert this_machine((missing,), missing) == b""
     record = machine_record(original)
     saved = [("daemon", "name", b"x"), (record.kind, record.key, record.value)]
     assert made_elsewhere(saved, copy)
@@ -89,6 +89,17 @@ def test_a_copy_of_a_machine_is_another_machine(tmp_path: Path) -> None:
     assert not made_elsewhere(saved, b"")
     assert not made_elsewhere(saved[:1], copy)
     assert not made_elsewhere([("daemon", "machine", b"")], copy)
+
+
+def test_a_copied_sd_card_is_recognized_by_the_serial_number_of_its_board(tmp_path: Path) -> None:
+    card, serial = tmp_path / "machine-id", tmp_path / "serial-number"
+    card.write_text("one\n")
+    of_previous_release = machine_record(this_machine([card], serial))
+    serial.write_bytes(b"10000000aaaaaaaa\0")
+    original = this_machine([card], serial)
+    assert not made_elsewhere([of_previous_release], original)
+    serial.write_bytes(b"10000000bbbbbbbb\0")
+    assert made_elsewhere([machine_record(original)], this_machine([card], serial))
 
 
 def test_the_uid_is_never_zero() -> None:
