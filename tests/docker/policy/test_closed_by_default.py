@@ -10,6 +10,7 @@ from e2e.user_space_hosts import WITHOUT_BPF
 from lab import Host, Lab, wait_until
 from lab.engines import IMAGE, Engine, engines, joined_engines
 from lab.reach import ANSWERED, RESET, attempt, is_allowed
+from lab.reachability import ProcessNamespace
 from tulle.events import Save
 from tulle.host.state.store import STATE_FILE, Store
 
@@ -144,22 +145,37 @@ def test_a_bridge_that_is_connected_while_the_daemon_is_down_opens_no_port(
     engine.docker("rm", "--force", "moved", "peer")
 
 
-@pytest.mark.gate
-def test_a_first_bridge_is_closed_until_the_daemon_has_seen_it(shared: tuple[Engine, Host, Host]) -> None:
+@pytest.mark.parametrize("interface", [pytest.param("", marks=pytest.mark.gate), "backend"])
+def test_a_first_bridge_is_closed_until_the_daemon_has_seen_it(
+    shared: tuple[Engine, Host, Host], interface: str
+) -> None:
+    """Engines before 28 ignore the option with the interface's name."""
     engine = shared[0]
+    named = [f"--driver-opt=com.docker.network.endpoint.ifname={interface}"] if interface else []
     engine.docker("network", "create", "first")
     serve(engine, "vault", "-l", f"{LABEL}=teller:5432")
     for name in ("teller", "visitor"):
         serve(engine, name, network="first")
     wait_until(lambda: "teller:5432" in engine.host.tulle("policy", "ls", "vault"))
     engine.host.stop()
-    engine.docker("network", "connect", "first", "vault")
+    engine.docker("network", "connect", *named, "first", "vault")
     reached = reaches(engine, "visitor", "vault")
     engine.host.relaunch()
     wait_until(lambda: reaches(engine, "teller", "vault"), what="the listed client")
     assert not reached
     assert not reaches(engine, "visitor", "vault")
     engine.docker("rm", "--force", "vault", "teller", "visitor")
+    engine.docker("network", "rm", "first")
+
+
+def test_a_flushed_filter_returns_before_there_is_another_network(shared: tuple[Engine, Host, Host]) -> None:
+    engine = shared[0]
+    serve(engine, "flusher", "-l", f"{LABEL}=nobody", "--cap-add", "NET_ADMIN")
+    inside = ProcessNamespace("flusher", engine.inspect("flusher")["State"]["Pid"])
+    for _ in range(3):  # the events of the start can explain only the first returns
+        wait_until(lambda: "a later network" in inside.run("nft", "list", "ruleset").stdout, 60)
+        inside.run("nft", "flush", "ruleset")
+    engine.docker("rm", "--force", "flusher")
 
 
 def test_ports_stay_open_on_a_default_deny_network(shared: tuple[Engine, Host, Host]) -> None:

@@ -18,10 +18,10 @@ def require_one_service(
     name: str, matches: Sequence[tuple[Location, Endpoint]], inventory: Inventory
 ) -> None:
     """Raise UserError, with unambiguous choices, unless all containers with this name are replicas."""
-    networks_of = defaultdict[str, set[str]](set)
+    networks_of = defaultdict[str, set[str]](set)  # by container
     for location, _ in matches:
         networks_of[location.container].add(location.network)
-    services_on = defaultdict[str, set[_Service]](set)
+    services_on = defaultdict[str, set[_Service]](set)  # by network
     for location, endpoint in matches:
         container = inventory.of(endpoint)
         project = container.labels.project if container is not None else ""
@@ -30,6 +30,7 @@ def require_one_service(
         return
 
     def choice(location: Location) -> str:
+        """The name with its network, such as ``db.shop``, or else the address."""
         qualified = qualified_name(name, location.network, location.names)
         return qualified if qualified and len(services_on[location.network]) == 1 else location.address
 

@@ -1,9 +1,9 @@
 """Keeps policy and isolation in force when another tool attaches programs to a container's host-side veth.
 
-A TCX program, or a tc filter with a lower priority number, skips tulle's filter if it accepts a packet
-(``sch_handle_ingress`` in Linux 6.12's net/core/dev.c). On exactly the veths that have one, tulle attaches
-its checks in front (``host/bpf/early_checks.h``). The other tool still sees every packet that the checks
-accept.
+TCX programs (the eBPF hook of Linux 6.6), and tc filters with a lower priority number, run before tulle's tc
+filter. If such a program accepts a packet, tulle's filter is skipped (``sch_handle_ingress`` in Linux 6.12's
+net/core/dev.c). So on the veths that have such a program, tulle attaches its checks in front of it, with TCX
+(``host/bpf/early_checks.h``). The other tool still sees every packet that the checks accept.
 """
 
 import asyncio
@@ -34,8 +34,8 @@ class _Hook(NamedTuple):
 
 
 class _Change(NamedTuple):
-    """What to do at one hook. ``detach``: ids of tulle's programs that are outdated, not first, or no longer
-    needed.
+    """What to do at one hook. ``attach``: put this daemon's checks in front. ``detach``: the ids of tulle's
+    check programs that are outdated, not first, or no longer needed.
     """
 
     attach: bool
@@ -43,7 +43,7 @@ class _Change(NamedTuple):
 
 
 class EarlyChecks:
-    """A ``reconciler.Part``.
+    """Scans the veths for other tools' programs, and attaches or detaches the checks. A ``reconciler.Part``.
 
     ``path`` returns the current data path. ``preceded`` is called when another tool's program gets in front
     on an endpoint's veth.
@@ -84,7 +84,8 @@ class EarlyChecks:
                 partial(self._restore, hook, change),
             )
             for hook, change in self._changes.items()
-            # Without TCX, there is only a report. Most filters are harmless, so it is limited to policies.
+            # A kernel without TCX cannot attach the checks, so the difference stays in ``status``. Most
+            # filters are harmless, so only the veths of containers with allow rules are reported there.
             if hook.ifindex in veths and (self._has_tcx or path.container_maps.guard.rules_at(hook.ifindex))
         ]
 

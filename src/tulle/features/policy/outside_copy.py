@@ -1,9 +1,10 @@
 """Keeps a copy of the rules of ``policy add`` outside the state directory.
 
-Without it, a container would accept all connections when it restarts after a loss of the state, or is
-connected again after ``cluster leave``. Labels need no copy, and neither do containers without an engine,
-whose rules end with their interface. A ``StoredPolicy``'s ``command`` is the text of the rules that a user
-has set with ``tulle policy``, or None.
+Without the copy, a container would accept all connections when it restarts after the state file is lost, or
+when it is connected again after ``cluster leave``.
+
+Only ``StoredPolicy.command`` needs the copy, because the engine keeps the labels. A container without an
+engine is left out too, because its rules end with its interface.
 """
 
 import asyncio

@@ -1,14 +1,16 @@
-"""Keeps the filter for networks of other drivers (``host/containers/port_filter.py``) up to date in each
-container that has allow rules. It is there even without such a network, because the engine can connect one
-at any time without asking tulle.
+"""Applies allow rules to Docker's ``ports``, and on networks of other drivers, such as a bridge.
 
-The clients of its ``ports`` are ``outside``, except at ports that are bound only to the loopback. Containers
-on its bridges need a rule with their name (``neighbours``) or address. A network's default deny does not
-apply there: the port or the second network is the user's request.
+That traffic does not pass tulle's veth. So each container with rules gets an nftables table in its network
+namespace, the *filter* (``host/containers/port_filter.py``), which this module keeps up to date. A container
+gets the filter even without such a network, because the engine can connect one without asking tulle.
 
-A starting container that may need the filter is *held*: it accepts nothing there until Docker has described
-it. Podman's rules are known before the start, but it may connect its bridge after tulle's network. The bridge
-then accepts nothing until the filter is written again, as for a privileged container.
+The filter treats the clients of ``ports`` as ``outside``, except at ports that are bound only to the host's
+loopback address. A container on a shared bridge needs a rule with its name (``neighbours``) or its address.
+A network's default deny creates no filter, because the user has asked for the port or the second network.
+
+While Docker starts a container that may need the filter, the container is *held*: its table drops new
+connections until Docker has described the container. Podman's rules are known before the start, but Podman
+may connect its bridge after tulle's network. That bridge accepts nothing until the filter is written again.
 """
 
 import time
@@ -37,23 +39,28 @@ firewall, mostly in its entrypoint, so the interval grows with the container's a
 
 
 class _Hold(NamedTuple):
+    """The table of a held container, which drops new connections to these ports."""
+
     ports: PortRanges | None
     """None: all ports."""
 
 
 class _Filter(NamedTuple):
+    """What a filter was written for. It must be written again when any of these fields changes."""
+
     access: OtherAccess
     interfaces: tuple[Interface, ...]
-    """The table has the container's addresses on Docker's bridges, so it is outdated when these change."""
+    """The container's interfaces according to Docker, with their addresses."""
     veths: frozenset[int]
-    """It also lists the container's interfaces, which ``container attach`` can add without Docker."""
+    """The indexes of its host-side veths, because ``container attach`` adds interfaces without Docker."""
 
 
 _Table = _Hold | _Filter | None
+"""None: the container has no table."""
 
 
 class PortFilters:
-    """``bridge`` is the name of tulle's bridge."""
+    """Writes and removes the table of each container. ``bridge`` is the name of tulle's bridge."""
 
     def __init__(
         self,
@@ -68,9 +75,9 @@ class PortFilters:
         self._rechecks = Rechecks("the allow rules for the `ports` and other networks of")
         self._locks = KeyedLock()
         self._joined: dict[str, _Hold | None] = {}
-        """By host-side veth: whether a starting container is to be held."""
+        """The host-side veths that Docker has connected under this daemon, each with its hold, if any."""
         self._written: dict[str, _Table] = {}
-        """By network namespace. A missing one may have the table of a previous daemon."""
+        """The last table written to each network namespace. Any other may have a previous daemon's table."""
         self._on_networks: dict[str, tuple[Container, frozenset[str]]] = {}
         """By network namespace: the containers with a filter, and the IDs of their other networks."""
         self._since: dict[str, float] = {}  # when each of these namespaces was first seen
@@ -79,23 +86,27 @@ class PortFilters:
         await self._rechecks.stop()
 
     async def hold(self, veth: str, ports: PortRanges) -> None:
-        """Docker is connecting a container with these public ports, if any, and waits. Raises OSError.
+        """Hold a container that Docker is connecting, if it may need the filter. Raises OSError.
 
-        Before Docker 28, there is no namespace yet, and ``endpoint_changed`` follows when it appears.
+        ``ports`` are its public ports, if any. Before Docker 28, the container has no network namespace yet,
+        so ``endpoint_changed`` writes the table when the namespace appears.
         """
         endpoint = self._endpoints.at(veth)
         if endpoint is None:
             return
-        if self._enforcer.awaits_other_networks():
+        if self._enforcer.starting.may_have_rules_and_other_networks():
             self._joined[veth] = _Hold(None)
         else:
-            self._joined[veth] = _Hold(ports) if ports and self._enforcer.awaits_docker() else None
+            self._joined[veth] = _Hold(ports) if ports and self._enforcer.starting.may_have_rules() else None
         if self._joined[veth] and endpoint.container.namespace:
             await self._write(endpoint.container)
 
     async def protect(self, endpoint: Endpoint, planned: Rules | Reset | None = None) -> None:
-        """Write the filter now: while Podman starts a container, or before the ``planned`` rules of a command
-        are stored. If they never are, ``catch_up`` restores the filter. Raises UserError."""
+        """Write the filter immediately, for a Podman container that starts, or for a command.
+
+        ``planned``: the command's rules, which are not stored yet. If the command then fails, ``catch_up``
+        restores the previous filter. Raises UserError.
+        """
         namespace = endpoint.container.namespace
         if not namespace or not (self._access_at(endpoint, planned) or self._written.get(namespace)):
             return
@@ -113,7 +124,7 @@ class PortFilters:
             self._joined.pop(change.endpoints[0].veth, None)
 
     def refresh(self, endpoint: Endpoint) -> None:
-        """The rules, the ports or the networks of an endpoint's container may have changed."""
+        """Check a container's table soon, because its rules, its ports or its networks may have changed."""
         container = self._inventory.of(endpoint)
         needs_check = self._joined.get(endpoint.veth) or (
             container is not None
@@ -135,8 +146,11 @@ class PortFilters:
             self._rechecks.request(self._check, container.reference, container.namespace)
 
     async def catch_up(self) -> None:
-        """Apply the stored rules before a command returns. An error may be another container's, so it does
-        not fail the command: the container's check retries, and reports it in ``status``."""
+        """Make all tables match the stored rules, before a command returns.
+
+        An error may concern an unrelated container, so it does not fail the command. That container's check
+        retries the write, and reports the error in ``status``.
+        """
         for endpoint in list(self._endpoints):
             if endpoint.container.namespace in self._written:
                 try:
@@ -161,16 +175,12 @@ class PortFilters:
         return bool(self._other_networks(container))
 
     def _other_networks(self, container: ContainerInfo) -> frozenset[str]:
+        """The IDs of a Docker container's networks of other drivers."""
         others = (each for each in container.interfaces if each.address or each.mac)
         return frozenset(each.network_id for each in others if not self._endpoints.at(each.veth))
 
     def _has_rules(self, endpoint: Endpoint) -> bool:
         return self._enforcer.decision_for_ports(endpoint).access is Access.BY_RULES
-
-    def _refuses_other_clients(self, endpoint: Endpoint) -> bool:
-        """Whether the filter refuses anybody now, and does not only await a later network."""
-        is_filtered = isinstance(self._written.get(endpoint.container.namespace), _Filter)
-        return is_filtered and (self.has_other_networks(endpoint) or bool(self.restricted_at(endpoint)))
 
     def _access_at(self, endpoint: Endpoint, planned: Rules | Reset | None) -> OtherAccess | None:
         """Who may connect over other networks and ``ports``; None: everybody, or it is not known."""
@@ -199,6 +209,7 @@ class PortFilters:
         )
 
     async def _check(self, reference: str, namespace: str) -> float | None:
+        """Update a container's table. Returns the seconds until the next check, if it needs one."""
         container = Container(AttachmentId(""), namespace, reference)
         endpoints = self._endpoints.beside(container)
         is_privileged = not any(map(self._inventory.is_unprivileged, endpoints))
@@ -207,7 +218,7 @@ class PortFilters:
             self._written.pop(namespace, None)
             self._since.pop(namespace, None)
             self._on_networks.pop(namespace, None)
-        elif is_privileged and any(map(self._refuses_other_clients, endpoints)):
+        elif is_privileged and isinstance(self._written.get(namespace), _Filter):
             age = time.monotonic() - self._since.setdefault(namespace, time.monotonic())
             return min(max(age / 2, MIN_INTERVAL), MAX_INTERVAL)
         return None
@@ -215,11 +226,11 @@ class PortFilters:
     async def _write(
         self, container: Container, again: bool = False, planned: Rules | Reset | None = None
     ) -> None:
-        """Make a namespace's table the wanted one. ``again``: even if this daemon has written it before."""
+        """Give a container the table that it should have. ``again``: write it even if it seems unchanged."""
         async with self._locks.of(namespace := container.namespace):
             endpoints = self._endpoints.beside(container)
             if any(endpoint.veth in self._joined for endpoint in endpoints):
-                self._written.setdefault(namespace, None)  # the namespace is new
+                self._written.setdefault(namespace, None)  # a new namespace has no table
             described = [
                 (endpoint, info)
                 for endpoint in endpoints
@@ -236,12 +247,13 @@ class PortFilters:
             elif endpoints:
                 wanted = next(filter(None, (self._joined.get(endpoint.veth) for endpoint in endpoints)), None)
                 if wanted is None or self._written.get(namespace) is not None:
-                    return  # it stays as it is until the rules are known
+                    return  # the table stays as it is until the rules are known
             if namespace not in self._written or self._written[namespace] != wanted or (again and wanted):
                 await self._apply(container, wanted)
                 self._written[namespace] = wanted
 
     def _is_described(self, endpoint: Endpoint, container: ContainerInfo) -> bool:
+        """Whether the engine has reported the container as running, and its rules are known."""
         decision = self._enforcer.decision_for_ports(endpoint)
         return container.runs and decision.access is not Access.NOT_KNOWN_YET
 

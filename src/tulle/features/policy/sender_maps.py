@@ -1,10 +1,12 @@
 """Keeps the two eBPF maps that describe senders up to date, while containers here have allow rules.
 
-- The addresses whose names are *known* (``named``). A denied TCP connection from such an address is reset.
-  Other denied containers get no reply and try again, because the name that allows them may still be in
-  transit. So each change of an address's names makes it unknown for ``DEBOUNCE`` seconds.
-- The MAC addresses of hosts. Rules call a packet from a host's IP stack ``OUTSIDE``, whatever its source
-  address is, so that no external sender can pose as a container.
+The first map (``named``) has the *known* addresses: those whose DNS names have all arrived. The kernel resets
+a denied TCP connection only if its source is known. Any other denied container gets no reply and retries,
+because gossip may not have delivered the name that allows it yet. After each change of its names, an address
+is unknown for ``DEBOUNCE`` seconds.
+
+The second map has the MAC addresses of the hosts. A packet from a host's IP stack matches the sender
+``outside``, whatever its source address is, so that no external client can pose as a container.
 """
 
 import time
@@ -24,6 +26,8 @@ _BATCH_SIZE = 5000
 
 
 class SenderMaps:
+    """Writes both maps. It also tells the enforcer which senders' DNS records have changed."""
+
     def __init__(self, node: Node, senders: Senders) -> None:
         self._node, self._senders = node, senders
         self._debouncing: dict[int, float] = {}
@@ -33,7 +37,7 @@ class SenderMaps:
         """The changed DNS records, which the directory adds here; None while names are not followed."""
 
     def follow(self, maps: PolicyMaps) -> None:
-        """Notice changes of names from now on."""
+        """Subscribe to changes of DNS records. All existing addresses become known after ``DEBOUNCE``."""
         names = self._node.names
         if names is not None and (self._changes is None or maps is not self._maps):
             self._maps = maps  # a data path that was created again can have empty maps
@@ -43,8 +47,8 @@ class SenderMaps:
             self._debouncing = dict.fromkeys(addresses, time.monotonic())
 
     def changed_names(self, maps: PolicyMaps) -> set[str]:
-        """What rules may call the senders that have changed since the last call: each short name, with and
-        without its last label, and each address.
+        """The senders whose DNS records have changed since the last call, in each spelling that a rule may
+        have: the address, the name with its network (``web.shop``), and the name alone (``web``).
         """
         found, addresses, names = set[str](), set[int](), self._node.names
         hostnames = set[str]()
@@ -56,7 +60,8 @@ class SenderMaps:
             addresses.add(key.address)
             found.add(str(key.ip))
             maps.set_named(key.address, False)
-        if names is not None:  # any name at an address can tell which project its other names belong to
+        # A changed name can assign its address to another project, which affects the address's other names.
+        if names is not None:
             hostnames.update(key.hostname for address in addresses for key in names.directory.at(address))
         for short in map(self._senders.short, hostnames):
             found.update((short, short.rpartition(".")[0]))
@@ -74,7 +79,7 @@ class SenderMaps:
             maps.set_named(address, bool(names.directory.at(address)))
 
     def stop(self, maps: PolicyMaps) -> None:
-        """No container here has rules any more."""
+        """Unsubscribe, and forget the known addresses, because no container here has rules any more."""
         if self._node.names is not None and self._changes is not None:
             self._node.names.directory.unsubscribe(self._changes)
             self._changes = None

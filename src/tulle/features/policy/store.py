@@ -18,7 +18,7 @@ log = logging.getLogger(__name__)
 _KIND = "rules"
 
 MAX_KEPT = 1000
-"""Rules of containers that do not run, and whose removal no engine reports."""
+"""The limit of stopped containers whose rules are kept although no engine will report their removal."""
 
 
 class StoredPolicy(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -44,7 +44,7 @@ NOTHING = StoredPolicy()
 
 
 class PolicyStore:
-    """``keep`` saves a record soon."""
+    """The ``StoredPolicy`` of each container, by its id. ``keep`` queues a record for the state file."""
 
     def __init__(self, records: Iterable[Record], keep: Callable[[Save], None]) -> None:
         self._keep = keep
@@ -85,7 +85,7 @@ class PolicyStore:
         """The containers whose rules can be forgotten now that this container has stopped.
 
         Podman restarts a container with the same id and reports its label again, so only commands are kept.
-        It never reports a removal, so the oldest are forgotten beyond ``MAX_KEPT``.
+        Podman never reports a removal, so beyond ``MAX_KEPT`` the oldest commands are forgotten.
         """
         policy = self.get(ident)
         if policy.in_docker:
@@ -99,9 +99,9 @@ class PolicyStore:
         return [other for other in outside_docker if other not in running][:-MAX_KEPT]
 
     def obsolete_after_listing(self, exists: Callable[[str], bool]) -> list[str]:
-        """The containers that Docker has removed while no daemon ran, now that it has listed all others.
+        """The containers that Docker has removed while no daemon ran. Docker must have listed all containers.
 
-        Docker reports later removals, so only the first call finds any.
+        Only the first call returns any, because Docker reports each later removal.
         """
         if self._has_heard_docker:
             return []

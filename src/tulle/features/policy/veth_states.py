@@ -11,10 +11,10 @@ from tulle.resources.policy import ALLOW_ALL, NoPolicy, Rules
 
 
 class VethState(msgspec.Struct):
-    """Times are monotonic. Only ``VethStates.set_rules`` changes ``rules``."""
+    """The state of one veth. Times are monotonic. Only ``VethStates.set_rules`` changes ``rules``."""
 
     first_seen: float | None = None
-    is_handled: bool = False  # by this daemon. Otherwise the kernel may have a previous daemon's rules
+    is_handled: bool = False  # whether this daemon has applied rules, and not only a previous daemon
     rules: Rules | NoPolicy = ALLOW_ALL  # as last applied
     project: Project | None = None  # for which the names in ``rules`` were resolved
     retry_at: float | None = None  # after an error, or while names are incomplete
@@ -22,16 +22,16 @@ class VethState(msgspec.Struct):
 
 
 class VethStates:
-    """The states by veth, with indexes, so that a changed name costs only the veths whose rules have it.
+    """The states by veth. An index by sender finds the veths whose rules a changed DNS record affects.
 
-    ``short`` returns the form of a rule's sender in which changes are reported.
+    ``short`` removes the domain from a sender's name, which gives the spelling that the index uses.
     """
 
     def __init__(self, short: Callable[[str], str]) -> None:
         self._short = short
         self._states: dict[str, VethState] = {}
-        self.ruled: dict[str, VethState] = {}
-        """The veths that do not allow all. Read only."""
+        self.with_rules: dict[str, VethState] = {}
+        """The veths that have rules. Callers must not change it."""
         self._by_sender = defaultdict[str, set[str]](set)
 
     def __iter__(self) -> Iterator[tuple[str, VethState]]:
@@ -53,14 +53,14 @@ class VethStates:
         state = self.edit(veth)
         if state.rules == rules:
             return
-        self.ruled.pop(veth, None)
+        self.with_rules.pop(veth, None)
         for sender in self._senders_in(state.rules):
             self._by_sender[sender].discard(veth)
             if not self._by_sender[sender]:
                 del self._by_sender[sender]
         state.rules = rules
         if rules is not ALLOW_ALL:
-            self.ruled[veth] = state
+            self.with_rules[veth] = state
         for sender in self._senders_in(rules):
             self._by_sender[sender].add(veth)
 
@@ -69,5 +69,6 @@ class VethStates:
         return {veth for sender in senders for veth in self._by_sender.get(sender, ())}
 
     def _senders_in(self, rules: Rules | NoPolicy) -> set[str]:
-        """Addresses are included: an address can be assigned to a VPN client."""
+        """The senders of these rules. Addresses are included, as a rule for a VPN client's address follows
+        that client's DNS record."""
         return set() if rules is ALLOW_ALL else {self._short(rule.who) for rule in rules}

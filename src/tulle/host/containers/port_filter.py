@@ -44,6 +44,7 @@ _RESET: Expression = {"reject": {"type": "tcp reset"}}
 _ECHO_REQUESTS = {"icmp": 8, "ipv6-icmp": 128}
 _ICMP_TYPE = transport(0, 8)
 _ENGINE_INTERFACES = "eth*"
+_SUBINTERFACE_KINDS = "macvlan", "ipvlan"
 _IS_IPV4 = match(meta("nfproto"), "ipv4")
 
 
@@ -68,9 +69,8 @@ def apply(host: Rtnl, inside: Rtnl, access: OtherAccess, tulle_bridge: str) -> N
             continue
         gateways = _addresses_of(host, bridge.index) if bridge is not None else []
         arrivals = [(on_link, gateways)]
-        if (
-            bridge is not None and bridge.name == GWBRIDGE
-        ):  # ``port_redirect`` moves these to tulle's interface
+        # ``port_redirect`` moves the packets of this bridge to tulle's interface, so match their destination.
+        if bridge is not None and bridge.name == GWBRIDGE:
             ipv4 = [gateway for gateway in gateways if gateway.version == 4]
             arrivals += ((match(field("ip", "daddr"), own), ipv4) for own in _local_addresses(inside, link))
         for arrives, hosts in arrivals:
@@ -82,8 +82,11 @@ def apply(host: Rtnl, inside: Rtnl, access: OtherAccess, tulle_bridge: str) -> N
                 neighbourhoods.append([arrives, match(source, prefix(gateway.network))])
             rules.append((_NEW.name, "another driver", [arrives, goto(_CLIENTS.name)]))
     rules += unchecked
-    # `docker network connect` can add a network, even while the daemon is down.
-    rules.append((_NEW.name, "a later network", [match(meta("iifname"), _ENGINE_INTERFACES), DROP]))
+    # `docker network connect` can add a network, even while the daemon is down, and with any interface name.
+    # The container's own tunnels and bridges have other kinds, so they stay open.
+    later = [match(meta("iifkind"), kind) for kind in ("veth", *_SUBINTERFACE_KINDS)]
+    later.append(match(meta("iifname"), _ENGINE_INTERFACES))
+    rules += ((_NEW.name, "a later network", [arrives, DROP]) for arrives in later)
 
     rules += ((_HOST.name, "loopback ports", [*_to(ports), ACCEPT]) for ports in access.loopback_ports)
     rules.append((_HOST.name, "", [goto(_OUTSIDE.name)]))
@@ -163,7 +166,7 @@ def _bridge_of(host: Rtnl, link: Link) -> Link | None:
 
 def _is_of_engine(link: Link) -> bool:
     """Whether an interface without a bridge on the host is a network, unlike the container's own tunnels."""
-    return link.kind in ("macvlan", "ipvlan") or fnmatchcase(link.name, _ENGINE_INTERFACES)
+    return link.kind in _SUBINTERFACE_KINDS or fnmatchcase(link.name, _ENGINE_INTERFACES)
 
 
 def _local_addresses(inside: Rtnl, link: Link) -> list[str]:

@@ -207,9 +207,9 @@ def test_a_container_whose_rules_would_not_apply_does_not_start(
 
 @pytest.mark.gate
 def test_any_new_docker_endpoint_waits_until_docker_has_listed_its_containers(rig: PolicyRig) -> None:
-    assert not rig.rules.awaits_docker()
+    assert not rig.rules.starting.may_have_rules()
     rig.hears_docker = False
-    assert rig.rules.awaits_docker()
+    assert rig.rules.starting.may_have_rules()
 
 
 def test_a_hold_counts_from_the_start_of_each_endpoint(monkeypatch: pytest.MonkeyPatch) -> None:
