@@ -4,12 +4,12 @@ The steps: install the package, write the peers and a join token to /etc/default
 wait until the host is reachable, and remove the token from the file. A host that already runs a daemon of
 this cluster is only upgraded; a host of another cluster is refused.
 
-Stopping after any step is safe: the service is enabled only while the file has the token or the state has the
-credentials, and the undo script disables it first.
+An interruption after any step is safe: the service is enabled only while the file has the token or the state
+has the credentials. The undo script disables the service before it removes either.
 
-The survey's ``caller`` is the address from which that host sees the SSH connection. ``place`` is a temporary
-directory there, with the package and the undo script. Commands such as ``copy_atomically`` are functions of
-the remote shell, and ``$settings`` is the path of its settings file.
+``caller`` is the source address of the SSH connection, as the new host sees it. ``place`` is a temporary
+directory on the new host, with the package and the undo script. In the shell scripts, commands such as
+``copy_atomically`` are functions of ``on_host.sh``, and ``$settings`` is /etc/default/tulle.
 """
 
 import json
@@ -45,7 +45,7 @@ CONNECT_TIMEOUT = 60.0
 PAUSE = 0.3
 
 _UPGRADES = threading.Lock()
-"""Hosts that are already in the cluster restart one at a time."""
+"""Several hosts are added in parallel threads. This lock upgrades existing members one at a time."""
 
 
 class Cluster:
@@ -107,7 +107,8 @@ class Cluster:
     def invite(self, caller: str, on_failure: ExitStack, kept: Collection[str] = ()) -> dict[str, str | None]:
         """The settings with which a new host joins; None removes a setting.
 
-        ``on_failure`` gets the cancellation of the join token. ``kept``: the flags that are not inherited.
+        This creates a join token, and adds its cancellation to ``on_failure``. ``kept``: the flags for which
+        the new host keeps its own values.
         """
         response = self._client.post("invite", body={"hours": 1, "or_open": True})
         if response.get("id"):
@@ -137,9 +138,9 @@ class Cluster:
 
 
 def _may_reach(target: str, other: str) -> bool:
-    """Whether a host that reaches one address may reach the other.
+    """Whether a new host that reaches the address ``target`` can probably reach the address ``other`` too.
 
-    That host may have only IPv4 or only IPv6, or be outside of a private network. Omitting an address is
+    The host may have only IPv4 or only IPv6, or be outside of a private network. Omitting an address is
     harmless, because the host discovers it later.
     """
     first, second = parse_target(target), parse_target(other)
@@ -185,6 +186,7 @@ def _undo_script(host: Survey) -> str:
 def _join(
     shell: Shell, package: Package, cluster: Cluster, host: Survey, place: str, report_step: ReportStep
 ) -> str:
+    """Install the package, start the service with a join token, and wait. Returns the line for the user."""
     if host.version != package.version:
         report_step("receives the package")
         shell.put(package.file(), f"{place}/new.{package.format}")
@@ -206,12 +208,16 @@ def _join(
         if not cluster.wait_for(report["Router"]["Name"]):
             raise UserError(_why_not_connected(shell))
         on_failure.pop_all()
-    _change_settings(shell, {"TULLE_INVITATION": None, "TULLE_UNAUTHENTICATED": None})  # for the first start
+    # Only the first start needs these.
+    _change_settings(shell, {"TULLE_INVITATION": None, "TULLE_UNAUTHENTICATED": None})
     return f"connected, as {report['Router']['NickName']}"
 
 
 def _own_flags(shell: Shell) -> list[str]:
-    """The flags that the host keeps: its names, and its limits of published ports, which may be narrower."""
+    """The flags in the new host's settings that take precedence over the cluster's values.
+
+    They are its names for the bridge and the like, and its limits of published ports, which may be narrower.
+    """
     fields = (*PORT_LIMITS, *WEAVE_NAMES)
     options = json.loads(shell.run("/usr/bin/tulle set --json"))["options"]
     return [flag for flag in options if flag.removeprefix("--").replace("-", "_") in fields]

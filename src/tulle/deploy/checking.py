@@ -17,7 +17,7 @@ _FIRST_WITH_CHECKS = (0, 17)
 
 
 def has_checks(package: Package, host: Survey) -> bool:
-    """Whether the package has checks for this host: it is newer than a daemon that responds."""
+    """Whether the package has checks, and the host has a running daemon of an older version to check."""
     return (
         host.report is not None
         and release_of(package.version) >= _FIRST_WITH_CHECKS
@@ -26,7 +26,10 @@ def has_checks(package: Package, host: Survey) -> bool:
 
 
 def run_checks(shell: Shell, package: Package, host: Survey) -> CheckResult:
-    """``package`` must fit the host. If the checks cannot run, that is a finding."""
+    """Copy the package to a host, and run its checks there. If they cannot run, that is a finding.
+
+    ``package`` must have the host's architecture and format.
+    """
     try:
         with workplace(shell) as place:
             shell.put(package.file(), f"{place}/new.{package.format}")

@@ -1,4 +1,4 @@
-"""The problems with which ``join`` and ``host add`` end, so that a new host's problems are seen early."""
+"""Collects a new host's problems, which ``join`` and ``host add`` print when they have finished."""
 
 import time
 from collections.abc import Callable
@@ -8,7 +8,7 @@ from tulle.errors import UserError
 from tulle.problems import Code
 
 TIMEOUT, PAUSE = 5.0, 0.3
-"""Seconds for which the problems in ``_WHILE_CONNECTING`` may pass, and seconds between two reports."""
+"""Seconds to wait for the problems in ``_WHILE_CONNECTING`` to end, and seconds between two reports."""
 
 _WHILE_CONNECTING = {
     str(code)
@@ -26,7 +26,10 @@ _WHILE_CONNECTING = {
 
 
 def new_host_problems(read_report: Callable[[], Any]) -> list[str]:
-    """A line for each problem in the host's JSON report. The host has joined, so an error is only a line."""
+    """A line for each problem in the host's JSON report.
+
+    The host has already joined, so a report that cannot be read gives a note instead of an error.
+    """
     deadline = time.monotonic() + TIMEOUT
     while True:
         try:

@@ -66,7 +66,7 @@ class Package:
         return replace(source, path=path, format="rpm", source=source)
 
     def _find(self, machine: str, format: Format) -> Package | None:
-        """This package, or another one in its directory."""
+        """The package with this architecture and format: this package, or a file in the same directory."""
         if (machine, format) == (self.machine, self.format):
             return self
         if machine not in _ARCHITECTURES:
@@ -100,6 +100,7 @@ def is_packaged() -> bool:
 
 
 def installed(build_directory: Path) -> Package:
+    """The package that is installed here. Its file is built in ``build_directory`` on first use."""
     return _described(build_directory / "tulle.deb", (deb.PLACE / "control").read_text(), build_directory)
 
 
@@ -137,6 +138,7 @@ def _user_errors(path: Path, action: str) -> Generator[None]:
 
 
 def _described(path: Path, control: str, build_directory: Path | None) -> Package:
+    """The package that the text of a Debian control file describes. Raises UserError."""
     fields = dict(re.findall(r"^(\S+): (.*)$", control, re.MULTILINE))
     libc = re.search(r"libc6 \(>= ([\d.]+)\)", fields.get("Depends", ""))
     if fields.get("Package") != "tulle" or libc is None:

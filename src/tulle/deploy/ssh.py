@@ -1,7 +1,7 @@
 """Runs shell scripts as root, here or on other hosts, over the ``ssh`` of the user who called the command.
 
-A first connection asks for host keys and passwords as always. Later sessions are multiplexed over it and ask
-nothing.
+The first connection to a host prompts for its host key and for passwords, as ``ssh`` normally does. Later
+sessions are multiplexed over that connection, and never prompt.
 """
 
 import getpass
@@ -21,9 +21,9 @@ from tulle.errors import UserError
 from tulle.host.system.users import find_user
 
 MARK = "=== tulle ==="
-"""Printed before the output of a script: the shell of a user may print something, too."""
+"""Marks where a script's output begins, because the user's login shell may print something first."""
 FUNCTIONS = (resources.files("tulle.deploy") / "on_host.sh").read_text()
-"""Read now, because an upgrade of this host replaces the file."""
+"""The shell functions for all scripts. They are read at import, because an upgrade replaces the file."""
 _AS_ROOT = (
     'exec sh -c \'if [ "$(id -u)" = 0 ]; then exec "$@";'
     ' else exec sudo {} env SSH_CONNECTION="$SSH_CONNECTION" "$@"; fi\' - '
@@ -92,7 +92,7 @@ class Shell:
         return subprocess.CompletedProcess(words, process.returncode, stdout, stderr)
 
     def _first_line(self) -> bytes:
-        """What the command reads before the data."""
+        """What to write to standard input before the data: the password for ``sudo``, if it needs one."""
         return b""
 
     def _command_line(self, command: str) -> list[str]:
@@ -102,6 +102,7 @@ class Shell:
         return {}
 
     def _failure(self, done: subprocess.CompletedProcess[bytes], started: bool) -> Failed:
+        """The error for a failed command. ``started`` is False if it failed before the script began."""
         stderr_lines = done.stderr.decode(errors="replace").strip().splitlines()
         lines = [line.strip() for line in stderr_lines if not line.startswith(_NO_REASON)]
         full = [line for line in lines if _DISK_FULL in line]  # a full disk explains all later errors
@@ -184,7 +185,11 @@ class SshShell(Shell):
 
 
 class Caller(NamedTuple):
-    """The user whose ``ssh`` is used: who typed ``sudo tulle``, or else (``name`` None) the current user."""
+    """The user as whom ``ssh`` runs, so that it has that user's keys and configuration.
+
+    After ``sudo tulle``, it is the user who typed the command. Otherwise it is the current user, and ``name``
+    is None.
+    """
 
     name: str | None
     uid: int = 0
@@ -196,7 +201,7 @@ class Caller(NamedTuple):
 
     @classmethod
     def find(cls, environment: Mapping[str, str] = os.environ) -> Caller:
-        """Inside a shell that sudo started, the caller is root."""
+        """The caller of this process. In a root shell that sudo has started, that is root itself."""
         agent = environment.get(_AGENT) or _inherited_agent(os.getppid())
         name = environment.get("SUDO_USER", "root")
         command = environment.get("SUDO_COMMAND", "").split(" ")[0]

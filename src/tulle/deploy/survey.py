@@ -30,6 +30,7 @@ class Survey:
     program: str
     version: str
     has_state: bool
+    """Whether tulle may have run there before."""
     has_daemon: bool
     caller: str
     """The address from which the SSH connection comes."""
@@ -37,10 +38,11 @@ class Survey:
     can_unpack: bool = True
     """Whether it has tar or Python."""
     format: Format = "deb"
-    """The package that it takes. A host with neither dpkg nor rpm unpacks the Debian package."""
+    """The format that it needs. A host with neither dpkg nor rpm unpacks the Debian package."""
     is_failing: bool = False
     """Whether the service has failed, or systemd is still trying to start it."""
     has_settings: bool = False
+    """Whether /etc/default/tulle exists."""
     is_enabled: bool = False
     """Whether the service starts at boot."""
     has_weave_net: bool = False

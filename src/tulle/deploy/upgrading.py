@@ -18,7 +18,7 @@ ReportStep = Callable[[str], None]
 
 
 class Outcome(NamedTuple):
-    """What was done on a host, and whether that changed it. Only a new host has ``problems``."""
+    """What was done on a host, and whether the host has changed. Only a new host has ``problems``."""
 
     text: str
     modified: bool
@@ -28,10 +28,10 @@ class Outcome(NamedTuple):
 RECONNECT_TIMEOUT = 60.0
 """Seconds to wait until a host is back."""
 LOCK_TIMEOUT = 600.0
-"""Seconds to wait for apt, which installs updates on a new cloud server."""
+"""Seconds to wait for dpkg's lock. A new cloud server often holds it while it installs updates."""
 PAUSE = 0.5
 KEPT = "/var/lib/tulle"
-"""Where the replaced package is kept."""
+"""The directory in which a host keeps the replaced package, for a rollback."""
 
 
 def upgrade(
@@ -60,7 +60,8 @@ def upgrade(
         report_step(f"receives version {package.version}")
         shell.put(package.file(), f"{place}/new.{package.format}")
         wait_for_dpkg(shell, report_step)
-        # A version that does not start must not replace the package of the last version that did.
+        # Keep the installed package for a rollback, but only if its daemon runs. Otherwise it would replace
+        # the kept package of the last version that worked.
         keep = f"keep_package {KEPT} {shlex.quote(package.path.name)}"
         kept = shell.run(keep).strip() if host.report else ""
         report_step("installs it, and connects again")
@@ -72,7 +73,7 @@ def upgrade(
             ) from None
     if host.report is None:  # the package does not restart a failed service
         shell.run("systemctl start --no-block tulle.service")
-    previous = host.version or "an incomplete installation"  # dpkg was killed
+    previous = host.version or "an incomplete installation"  # no version after a killed dpkg
     if problem := _wait_until_back(shell, host.report, notes.strip()):
         back = f"`tulle host upgrade {kept}`" if kept else "install its package again"
         raise UserError(f"{problem}. To return to {host.version or 'the old version'} there: {back}")
@@ -81,7 +82,7 @@ def upgrade(
 
 def package_for(host: Survey, package: Package) -> Package:
     """The package of this version that fits a host. Raises UserError if the host cannot be upgraded to it."""
-    # ``report`` is None while no daemon responds. A failing service may be cured by another version.
+    # ``report`` is None while no daemon responds. A failing service is upgraded, which may repair it.
     if host.report is None and not host.is_failing:
         if host.has_daemon:
             raise UserError("the daemon runs in a container there; run it again with the new image")
@@ -121,7 +122,8 @@ def wait_for_dpkg(
 def _wait_until_back(shell: Shell, before: dict[str, Any] | None, notes: str) -> str:
     """Wait until the daemon has restarted and is connected again. Returns what is wrong, "" for nothing.
 
-    ``notes``: what the package has said, such as why it did not restart the daemon.
+    ``before``: the daemon's report from before the upgrade; None if it did not run. ``notes``: the messages
+    of the package's scripts, such as why they did not restart the daemon.
     """
     deadline = time.monotonic() + RECONNECT_TIMEOUT
     while True:

@@ -16,10 +16,12 @@ LATEST = "/run/tulle-deploy"
 def workplace(shell: Shell, undo: str = ":") -> Generator[str]:
     """Make a temporary directory on the host, yield its path, and remove it at the end. Raises Failed.
 
-    The shell commands in ``undo`` become the script ``undo`` there; they can use the path as ``$place``. If
-    this process never removes the directory, a timer on the host runs that script and then removes it. The
-    timer skips the script if the host has joined or started a cluster by then, or if there was a later
-    attempt.
+    The shell commands in ``undo`` become the script ``undo`` in that directory, whose path they have as
+    ``$place``.
+
+    If the connection breaks, a timer on the host runs the undo script, and then removes the directory. The
+    timer skips the script if the host has joined or started a cluster by then, or if a later attempt has
+    created another directory.
     """
     name = f"tulle-{secrets.token_hex(8)}"
     place = f"/tmp/{name}"
@@ -43,5 +45,5 @@ END
         shell.run(start)
         yield place
     finally:
-        with suppress(Failed):  # the connection is gone, which is reported
+        with suppress(Failed):  # the connection is gone; the caller reports that, and the timer cleans up
             shell.run(f"systemctl stop {name}.timer 2>/dev/null || true; {remove}")

@@ -24,6 +24,10 @@ database.execute('INSERT INTO records VALUES (?, ?, ?)', ('daemon', 'not-set-up'
 """
 """Stores what 0.15 has left on a host that was started without `init` or `join`."""
 DENY_8080 = "table inet admin { chain input { type filter hook input priority 0; tcp dport 8080 drop; }; }"
+SWITCH_IN_UNIT = """mkdir -p /etc/systemd/system/tulle.service.d
+printf '[Service]\\nExecStart=\\nExecStart=/usr/bin/tulle daemon run --foreground --enforce-allowlists\\n' \\
+    >/etc/systemd/system/tulle.service.d/custom.conf
+systemctl daemon-reload"""
 
 
 def documented_commands(package: str, target: str) -> str:
@@ -79,6 +83,11 @@ def test_a_finding_on_the_last_host_stops_the_first(
         assert not machine.sh("find /usr/lib /tmp -maxdepth 1 -name 'tulle-*'").stdout
 
     upgrade = upgrade.splitlines()[-1]
+    one.sh(SWITCH_IN_UNIT)
+    local = one.sh(f"{upgrade.partition(' host upgrade')[0]} host upgrade --check", check=False)
+    assert "its unit's ExecStart has --enforce-allowlists" in local.stdout
+    one.sh("rm /etc/systemd/system/tulle.service.d/custom.conf; systemctl daemon-reload")
+
     reported = json.loads(one.sh(f"{upgrade} --check --json", check=False, timeout=900).stdout)
     assert [(row["ok"], len(row["findings"])) for row in reported["hosts"]] == [(True, 0), (False, 1)]
     assert not reported["modified"]

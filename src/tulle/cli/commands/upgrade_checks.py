@@ -5,14 +5,14 @@ each host through a ``Shell``. ``check_this_host`` is ``host upgrade --check`` w
 """
 
 import os
+import re
 from collections.abc import Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import msgspec
 
-from tulle.cli.service import service
-from tulle.cli.service.service_options import current_options
+from tulle.cli.service import service, systemctl
 from tulle.cli.service.stored_state import stored_records
 from tulle.cli.session import Session, note, say, say_json
 from tulle.control_characters import escape_line
@@ -23,6 +23,7 @@ from tulle.deploy.ssh import Shell
 from tulle.deploy.survey import Survey, survey
 from tulle.deploy.upgrading import package_for
 from tulle.errors import UserError
+from tulle.host.system.paths import path_exists
 
 Findings = Mapping[str, Sequence[Finding]]
 """What the checks have found on each host, by the name of the host's ``Shell``."""
@@ -36,9 +37,8 @@ def check_this_host(session: Session, as_json: bool) -> int:
     if os.geteuid():
         raise UserError("only root can read the firewall and the daemon's state; run this command with sudo")
     service.adopt_settings(session)
-    variables = _variables(session)
     host = RunningHost(
-        session.client.get_json, stored_records(session), variables, current_options(variables)
+        session.client.get_json, stored_records(session), _variables(session), _exec_start(session)
     )
     result = check_host(host)
     if as_json:
@@ -49,16 +49,30 @@ def check_this_host(session: Session, as_json: bool) -> int:
 
 
 def _variables(session: Session) -> dict[str, str]:
-    """The environment of the daemon's process. For a service, it has all options.
+    """The environment of the daemon's process. For a service, it has the options.
 
     The flags of a daemon that a user has started by hand cannot be read, so the checks may report too much
     for it.
     """
+    return dict(entry.partition("=")[::2] for entry in _process_file(session, "environ").split("\0") if entry)
+
+
+def _exec_start(session: Session) -> str:
+    """The command line of the daemon's systemd unit, whatever the unit's name is; "" without a unit.
+
+    The process itself does not show its flags, because it has received them on standard input.
+    """
+    unit = re.search(r"([^/]+\.service)$", _process_file(session, "cgroup"), re.MULTILINE)
+    if unit is None or not path_exists(systemctl.SYSTEMD):
+        return ""
+    return systemctl.properties("ExecStart", unit=unit[1]).get("ExecStart", "")
+
+
+def _process_file(session: Session, name: str) -> str:
     try:
-        entries = os.fsdecode(Path(f"/proc/{session.client.pid()}/environ").read_bytes()).split("\0")
-    except FileNotFoundError:  # it runs in another container
-        entries = []
-    return dict(entry.partition("=")[::2] for entry in entries)
+        return os.fsdecode(Path(f"/proc/{session.client.pid()}/{name}").read_bytes())
+    except FileNotFoundError:  # the daemon runs in another container
+        return ""
 
 
 def check_hosts(shells: Sequence[Shell], package: Package, concurrency: int) -> Findings:

@@ -9,7 +9,7 @@ from tulle.resources.labels import REPLICATED
 
 
 def not_set_up(host: RunningHost) -> Iterator[Finding]:
-    """0.15 has started without credentials. The daemon removes its marker once a user has chosen."""
+    """Finds a host that 0.15 started without credentials, and on which no user has chosen a mode since."""
     if host.stored("daemon", "not-set-up") is not None:
         yield Finding(
             "the daemon would not start, because nobody has chosen between encryption and an"
@@ -19,7 +19,10 @@ def not_set_up(host: RunningHost) -> Iterator[Finding]:
 
 
 def failing_gateways(host: RunningHost) -> Iterator[Finding]:
-    """0.16 uses a gateway even if the health check fails on all its hosts, or they have lost their route."""
+    """Finds the gateways whose health check fails on all hosts, or whose hosts have lost their route.
+
+    0.16 still uses such a gateway, but this release drops its traffic.
+    """
     for gateway in host.get("gateways")["gateways"]:
         active = gateway["through"]  # the healthiest host
         problem = gateway["problems"].get(active, "")
@@ -31,7 +34,7 @@ def failing_gateways(host: RunningHost) -> Iterator[Finding]:
 
 
 def copies_on_ephemeral_host(host: RunningHost) -> Iterator[Finding]:
-    """In 0.16, an ephemeral host ignores the claims of other hosts."""
+    """Finds the containers on an ephemeral host whose data another host has claimed. 0.16 lets them run."""
     if not any(row.role == "ephemeral" and row.name == host.report.router.name for row in host.report.hosts):
         return
     owners = {

@@ -38,8 +38,9 @@ _EXEMPTIONS = {
         "add the label tulle.closed to the network, and recreate the project",
     ),
 }
-"""The effect and the remedy for each exemption that 0.16 reports about a container from before 0.16. These
-reports have no code, but the words of a release do not change."""
+"""0.16 exempts the containers that are older than itself from some of its rules, and reports each exemption.
+For a phrase in each report, this has the effect of ending the exemption, and the remedy. The reports have no
+problem code, but the text of a released version cannot change."""
 
 
 def effective_rules(host: RunningHost) -> Iterator[tuple[ContainerInfo, Decision]]:
@@ -72,7 +73,10 @@ def narrower_rules(host: RunningHost) -> Iterator[Finding]:
 
 
 def stopped_containers(host: RunningHost) -> Iterator[Finding]:
-    """Their rules are not known to be narrower than before, but their labels are not valid as written."""
+    """Finds the stopped containers whose label this release does not apply as written.
+
+    The daemon enforces no rules for them now, so there is nothing to compare the new rules with.
+    """
     stored = PolicyStore(host.records, keep=lambda _: None)
     for container in host.containers.values():
         problem = decide(stored.get(container.id), None, container.labels, default_deny=False).problem
@@ -82,7 +86,7 @@ def stopped_containers(host: RunningHost) -> Iterator[Finding]:
 
 
 def exempt_containers(host: RunningHost) -> Iterator[Finding]:
-    """0.16 has left the behaviour of 0.15 to the containers that existed at its first start."""
+    """Finds the containers that are older than 0.16, and rely on the behaviour of 0.15, which now ends."""
     for problem in host.problems("policy-bypassed"):
         yield Finding(
             f"{problem.facts}; these ports would refuse external clients",
@@ -98,7 +102,10 @@ def exempt_containers(host: RunningHost) -> Iterator[Finding]:
 
 
 def exempt_without_ebpf(host: RunningHost) -> Iterator[Finding]:
-    """Without eBPF, 0.16 still starts those containers, although they bypass rules and gateways."""
+    """Finds the containers from before 0.16 that would no longer start on a host without eBPF.
+
+    0.16 still starts them there, although they then bypass their allow rules and the internet gateway.
+    """
     if host.report.router.data_path == "kernel":
         return
     stored, gateways = PolicyStore(host.records, keep=lambda _: None), host.get("gateways")["gateways"]

@@ -18,24 +18,32 @@ _TRY_FIRST = f"to try the list first, run `tulle set {_SWITCH}`"
 
 
 def removed_switch(host: RunningHost) -> Iterator[Finding]:
-    """The new daemon only reports an unknown variable, but refuses an unknown flag."""
-    if _has_switch(host):
+    """Finds the removed flag, with which the new daemon would not start. An unknown variable is harmless."""
+    for place in _places_with_switch(host):
         yield Finding(
-            f"the daemon would not start, because TULLE_OPTIONS has {_SWITCH}, which no longer exists",
+            f"the daemon would not start, because {place} has {_SWITCH}, which no longer exists",
             f"replace it with the line {_VARIABLE}=1 in /etc/default/tulle, and restart the service",
         )
 
 
-def _has_switch(host: RunningHost) -> bool:
-    return _SWITCH.removeprefix("-") in host.variables.get("TULLE_OPTIONS", "")  # one hyphen is valid too
+def _places_with_switch(host: RunningHost) -> list[str]:
+    places = {
+        "TULLE_OPTIONS": host.variables.get("TULLE_OPTIONS", ""),
+        "its unit's ExecStart": host.exec_start,
+    }
+    spelling = _SWITCH.removeprefix("-")  # one hyphen is valid too
+    return [place for place, text in places.items() if spelling in text]
 
 
 def allowlists(host: RunningHost) -> Iterator[Finding]:
-    """A host that first ran 0.15 has bypassed its allowlists, unless it had ``--enforce-allowlists``.
+    """Finds who is missing in the firewall's allowlists for the mesh port and for the containers' egress.
+
+    0.16 bypasses these lists on a host that first ran 0.15, unless it has ``--enforce-allowlists``. Such a
+    host lacks the record ``generation``.
 
     The running daemon's ``egress-unrestricted`` is not used, because it also takes inbound rules for a list.
     """
-    is_enforced = _has_switch(host) or boolean(host.variables.get(_VARIABLE) or "0")
+    is_enforced = _places_with_switch(host) or boolean(host.variables.get(_VARIABLE) or "0")
     if is_enforced or host.stored("daemon", "generation") is not None:
         return
     config = FirewallConfig(host.bridge, host.report.router.port, has_pods=host.report.kubernetes)
@@ -51,6 +59,10 @@ def allowlists(host: RunningHost) -> Iterator[Finding]:
 
 
 def _unlisted_senders(host: RunningHost, lists: Allowlists) -> Iterator[Finding]:
+    """The hosts and VPN clients that the mesh port's allowlist lacks.
+
+    ``admission`` returns the command that adds an address to the list; "" if the list has it already.
+    """
     router = host.report.router
     refusal = f"{lists.mesh_port} allows port {router.port} only for some sources"
     for other in host.report.hosts:
@@ -73,7 +85,7 @@ def _unlisted_senders(host: RunningHost, lists: Allowlists) -> Iterator[Finding]
 
 
 def published_ports(host: RunningHost) -> Iterator[Finding]:
-    """0.16 forwards a published port despite the input rules that name it."""
+    """Finds the published ports that an input rule restricts. 0.16 forwards them despite such a rule."""
     for row in host.get("published-ports")["ports"]:
         ((port, _),) = parse_ports(row["port"])
         versions = [] if port.is_loopback else [int(family[-1]) for family in row["families"]] or [4]

@@ -20,9 +20,10 @@ _ADD_RULES = "if they need access, add {} to the label tulle.allow, and recreate
 
 
 def other_networks(host: RunningHost) -> Iterator[Finding]:
+    """For each container with allow rules, finds the clients on its bridges that no rule admits."""
     on_tulle = {address.partition("/")[0] for row in host.report.containers for address in row.addresses}
     endpoints = Counter(row.engine_id for row in host.report.containers)
-    running: list[ContainerInfo] = []
+    running: list[ContainerInfo] = []  # Docker's containers, which are read on first use
     for server, decision in effective_rules(host):
         if decision.access is not Access.BY_RULES:
             continue
@@ -40,6 +41,7 @@ def other_networks(host: RunningHost) -> Iterator[Finding]:
 def _refused(
     server: ContainerInfo, rules: Rules, interface: Interface, running: Sequence[ContainerInfo]
 ) -> Iterator[Finding]:
+    """The clients that the server's rules would refuse on the network of one of its interfaces."""
     network, others = interface.network_id, [each for each in running if each.id != server.id]
     neighbours = neighbours_of(server, rules, [network], others, is_admitted=_has_address)
     admitted = {neighbour.address for neighbour in neighbours}

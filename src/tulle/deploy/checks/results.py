@@ -1,4 +1,4 @@
-"""What the upgrade checks print as JSON. Other releases read that, so a field can only be added."""
+"""What the upgrade checks print as JSON. Other releases read it, so no field may be removed or renamed."""
 
 import msgspec
 

@@ -20,7 +20,7 @@ class RunningHost:
     """A host whose daemon runs the previous release. Reading raises UserError and OSError.
 
     ``get`` returns the JSON of a route of that daemon. ``records`` is its state file. ``variables`` is its
-    environment. ``options`` has the options in there that this release knows, by field, as text.
+    environment. ``exec_start`` is the command line of its systemd unit; "" without a unit.
     """
 
     def __init__(
@@ -28,10 +28,10 @@ class RunningHost:
         get: Callable[[str], Any],
         records: Sequence[Record],
         variables: Mapping[str, str],
-        options: Mapping[str, object],
+        exec_start: str,
     ) -> None:
-        self.get, self.records, self.variables = get, records, variables
-        self.bridge = str(options.get("bridge", "tulle"))
+        self.get, self.records, self.variables, self.exec_start = get, records, variables, exec_start
+        self.bridge = (self.stored("daemon", "bridge") or b"tulle").decode()
 
     @cached_property
     def report(self) -> Report:

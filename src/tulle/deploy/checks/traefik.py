@@ -1,6 +1,7 @@
 """Checks which Traefik labels 0.16 has rejected, and this release would pass on."""
 
-from collections.abc import Iterator
+import re
+from collections.abc import Iterator, Mapping
 
 from tulle.deploy.checks.results import Finding
 from tulle.deploy.checks.running_host import RunningHost
@@ -8,25 +9,33 @@ from tulle.errors import UserError
 from tulle.features.traefik.backend_labels import own_labels
 from tulle.resources.traefik import parse_labels
 
+_NEW_IN_3_8 = re.compile(
+    r"traefik\.http\.(routers\.[^.]+\.respondingtimeouts\."
+    r"|middlewares\.[^.]+\.(tap\.|buffering\.disable|passtlsclientcert\.passcertificate))",
+    re.IGNORECASE,
+)
+"""The labels that ``resources/traefik_options.py`` has learned since 0.16."""
+
 
 def admitted_labels(host: RunningHost) -> Iterator[Finding]:
-    """0.16 leaves a container out for one option that Traefik 3.7 lacks, and reports that.
+    """0.16 withholds a container's site from Traefik if a label has an option that Traefik 3.7 lacks.
 
     The Traefik that gets the site may run on any host, so its version is not known here.
     """
-    reasons = [setting.reason for setting in host.report.unapplied if setting.subject == "Traefik"]
+    if not host.report.unapplied:  # 0.16 reports each site that it withholds, if any Traefik uses tulle
+        return
     for container in host.containers.values():
-        if not any(
-            reason.startswith(f"gets none of the labels of {container.shown}: ") for reason in reasons
-        ):
-            continue
-        try:
-            parse_labels(own_labels(container))
-        except UserError:
-            continue  # it stays left out
-        yield Finding(
-            f"Traefik would serve {container.shown}, which is left out now because of an unknown option;"
-            " a Traefik before 3.8 may then refuse the changes of all sites",
-            "remove the label that `tulle status` reports, and recreate the container; or upgrade each"
-            " Traefik to 3.8, and accept this change",
-        )
+        if container.id in host.attached and _passes_on_new_option(own_labels(container)):
+            yield Finding(
+                f"Traefik would serve {container.shown}, which is left out now because of an unknown option;"
+                " a Traefik before 3.8 may then refuse the changes of all sites",
+                "remove the label that `tulle status` reports, and recreate the container; or upgrade each"
+                " Traefik to 3.8, and accept this change",
+            )
+
+
+def _passes_on_new_option(labels: Mapping[str, str]) -> bool:
+    try:
+        return any(map(_NEW_IN_3_8.match, labels)) and bool(parse_labels(labels))
+    except UserError:  # another label is wrong, so this release withholds the site too
+        return False
