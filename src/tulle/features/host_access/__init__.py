@@ -1,7 +1,9 @@
-"""Host access: processes of a host reach the containers of the shared network, by address and DNS name.
-They reach its own containers on Docker's isolated networks by address.
+"""Host access: lets a host's processes connect to containers.
 
-It writes the nftables table ``tulle-host``, one routing rule, and the settings of the bridge in
-systemd-resolved. All other destinations and names must go where they went before. ``--no-host-access``
-removes all of it.
+They reach the shared network's containers on all hosts, by address and DNS name. On Docker's isolated
+networks, they reach only the host's own containers, and only by address.
+
+The feature writes the nftables table ``tulle-host``, one routing rule, and the bridge's settings in
+systemd-resolved. It must not change the route of any other address, or the resolution of any other name.
+``--no-host-access`` removes all three.
 """

@@ -1,4 +1,8 @@
-"""Lists the containers that reach this host's services at their default gateway."""
+"""Decides which containers may connect to this host's services at their default gateway's address.
+
+On a bridge, applications find their host at that address. So tulle admits the local containers for which this
+host is the default gateway. Other containers get only DNS and ping there.
+"""
 
 from collections.abc import Iterable
 
@@ -11,8 +15,8 @@ class AdmittedContainers:
     """Keeps the firewall's set of admitted addresses up to date."""
 
     def __init__(self, table: HostAccessTable, endpoints: Iterable[Endpoint]) -> None:
-        """Docker containers that the previous daemon admitted stay admitted: ``has_egress`` is not stored,
-        and Docker's driver sets it only later.
+        """The Docker containers that the previous daemon admitted stay admitted. After a restart, their
+        ``has_egress`` is false until Docker's driver sets it again, because it is not stored.
         """
         self._table = table
         self._by_veth = {

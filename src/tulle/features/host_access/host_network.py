@@ -1,4 +1,7 @@
-"""Reports Compose services in the host's network whose project is split over several hosts."""
+"""Reports Compose services with ``network_mode: host`` whose project has containers on other hosts.
+
+Such a service is a process of its host, so it cannot reach other hosts' containers on isolated networks.
+"""
 
 from collections.abc import Iterator
 
@@ -11,7 +14,7 @@ _HOST_NETWORK = "host"
 
 
 def split_projects(inventory: Inventory, node: Node) -> Iterator[Problem]:
-    """This is no warning, because many such services never connect to the others by address."""
+    """A note for each such container. It is not a warning, because many of them need no such connection."""
     for container in inventory.active():
         if _HOST_NETWORK not in container.networks or not (project := container.labels.project):
             continue

@@ -1,8 +1,10 @@
 """Lets this host's processes reach the containers of the shared network, on all hosts.
 
 This module chooses the addresses for the nftables table that sends the host's connections to the bridge.
-Hosts gossip the addresses in use as bitmaps, one for each block of 256. Addresses on isolated networks also
-get a host route of last resort.
+Hosts gossip the addresses in use as bitmaps, one for each block of 256 addresses.
+
+This host's containers on isolated networks are in the table too. nftables sees only packets that have some
+route, so each of their addresses also gets a route of last resort (``host/firewall/host_access.py``).
 """
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
@@ -31,8 +33,9 @@ _parse = lru_cache(maxsize=1 << 12)(parse_ip_address)
 class ReachableContainers:
     """Keeps the addresses in ``table`` current. Addresses are integers here, and only changes are compared.
 
-    Other uses of an address take precedence over a container: a route into the ``address_range``, another
-    host, a DNS server. ``needed`` returns the addresses of hosts and DNS servers.
+    A container's address is left out if this host needs that address for something else: if it has another
+    route for that part of ``address_range``, or if ``needed`` returns the address, as for another host or a
+    DNS server.
     """
 
     def __init__(
@@ -59,7 +62,7 @@ class ReachableContainers:
         )
 
     def changed(self, blocks: Mapping[int, AddressBlock]) -> None:
-        """Containers have other addresses in these blocks."""
+        """Take the new bitmaps of these blocks, whose keys are their first addresses."""
         self._bitmaps.update((first, int.from_bytes(block.bits, "little")) for first, block in blocks.items())
         self._outdated_blocks.update(blocks)
         self.check.request()
@@ -76,7 +79,7 @@ class ReachableContainers:
             self.check.request()
 
     def routes_seen(self, routes: Sequence[HostRoute]) -> None:
-        """These are the routes of this host, except those to the bridge. Everything is compared again."""
+        """Take this host's current routes, except those to the bridge, and check all addresses again."""
         self._hidden = [route.network for route in routes if route.hides_part_of(self._range)]
         self._routes = routes
         self._outdated_isolated.update(self._isolated)
@@ -100,7 +103,10 @@ class ReachableContainers:
         await self._update_host_routes(outdated, unwanted)
 
     async def _update_host_routes(self, outdated: set[int], unwanted: set[int]) -> None:
-        """Give a route to each address of the table that is on an isolated network, and to no other."""
+        """Give a route to each address of the table that is on an isolated network, and to no other.
+
+        ``outdated``: the isolated addresses that have changed. ``unwanted``: the addresses that were removed.
+        """
         routed = self._table.addresses.intersection(self._isolated)
         other_routes_stay = bool(routed - outdated) and unwanted <= outdated
         if outdated and other_routes_stay:

@@ -2,7 +2,8 @@
 
 The bridge's address is best, because its socket outlives a restart of the daemon. But the images of Oracle
 Cloud reject 169.254.0.0/16, except for Oracle's own services (their iptables chain ``InstanceServices``). The
-fallback is a loopback address. If neither is permitted, systemd-resolved gets none, so lookups do not hang.
+fallback is a loopback address. If both are blocked, systemd-resolved gets no server, so that lookups fail
+instead of hanging.
 """
 
 import asyncio
@@ -22,7 +23,7 @@ _LOOPBACK = IPv4Address(FOR_HOST)
 
 
 class ResolvedServer:
-    """Chooses that address again whenever the firewall may have changed. It is a ``reconciler.Part``.
+    """Chooses the server address again whenever the firewall may have changed. A ``reconciler.Part``.
 
     ``has_loopback``: the DNS server also has its loopback address.
     """
@@ -37,7 +38,7 @@ class ResolvedServer:
     async def differences(self, _complete: bool) -> list[Difference]:
         """The change for the reconciler to make if systemd-resolved has the wrong address.
 
-        There is none until systemd-resolved has tulle's settings at all (``is_told``).
+        The list is empty until systemd-resolved has received tulle's other settings (``is_told``).
         """
         if not self._settings.is_told:
             return []

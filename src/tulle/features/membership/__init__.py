@@ -4,8 +4,8 @@ It writes the gossiped member statements, the state file and the password file. 
 encrypt`` change the state file in one transaction and restart the daemon, so an interruption leaves the host
 in exactly one cluster.
 
-To *lock* means to encrypt the cluster, as in ``POST /lock``; no mutex is involved. ``membership``
-has the terms of the protocol.
+To *lock* means to encrypt the cluster, as in ``POST /lock``; no mutex is involved. The package
+``tulle.membership`` defines the terms of the protocol.
 
 - ``feature`` creates the parts, and ``routes`` serves them, with the bodies in ``schema``.
 - ``members`` rotates the password and revokes hosts; ``invitations`` creates join tokens.
@@ -14,6 +14,7 @@ has the terms of the protocol.
   ``cleartext_period`` and ``encryption_record``.
 - ``inherited_options`` takes a new host's defaults from its cluster, with ``cluster_query`` and
   ``late_inheritance``.
-- ``setup`` and ``differing_options`` report problems; ``early_bootstrap`` starts the IPAM bootstrap.
+- ``differing_options`` reports a problem, and ``early_bootstrap`` starts the IPAM bootstrap.
+- ``setup`` has the marker that keeps a host from starting until a user has set it up.
 - ``ephemeral`` has the daemon's part of ephemeral hosts.
 """

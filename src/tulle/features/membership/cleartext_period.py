@@ -14,11 +14,12 @@ TRANSITION = 30.0
 """Seconds for which unencrypted tunnels are used after the start with the first password."""
 
 CLEARTEXT_UNTIL = Save("daemon", "open-tunnels", b"")
-"""The wall-clock time at which the ``TRANSITION`` ends; b"": it begins with the next start."""
+"""The record with the Unix time at which the period ends. It is stored empty, and the next start fills it
+in, so that further restarts do not extend the period."""
 
 
 def cleartext_period(records: Iterable[Record]) -> tuple[float, list[Save]]:
-    """For how many seconds unencrypted tunnels may be used, and what to save about it."""
+    """The remaining seconds of the period, and the update or deletion of its record for the state file."""
     wall = now().wall
     for value in saved_values(records, CLEARTEXT_UNTIL.kind, CLEARTEXT_UNTIL.key):
         end = float(value or wall + TRANSITION)

@@ -30,14 +30,18 @@ OMITTED = {"container_ipv6": ALWAYS, "weave_net_peers": ALLOW}
 
 
 class Answer(NamedTuple):
-    """``options`` is by field, and may lack the defaults of ``LaunchOptions``. It is None for Weave Net."""
+    """What a host has sent: all ``features`` of its handshake, and the cluster's ``options`` among them.
+
+    ``options`` has text values by field of ``LaunchOptions``, and may lack the fields with default values. It
+    is None for Weave Net.
+    """
 
     options: dict[str, str] | None
     features: Mapping[str, str]
 
 
 def ask(peer: str, port: int, password: bytes | None, invitation: Invitation | None) -> Answer:
-    """Ask the host at ``peer``, and at ``port`` unless ``peer`` has its own. Blocking.
+    """Ask the host at the address ``peer``. ``port`` applies if the address has no port. Blocking.
 
     Raises BadMessage if the host refuses, OSError if it cannot be reached, and UserError if its options
     cannot be read.
@@ -58,7 +62,7 @@ def ask(peer: str, port: int, password: bytes | None, invitation: Invitation | N
                 if isinstance(item, Features):
                     return Answer(options_in(item.values.get(OPTIONS, "")), item.values)
             connection.sendall(session.data_to_send())
-    raise ConnectionError("the connection was closed")  # as by a host that many others are joining
+    raise ConnectionError("the connection was closed")  # the host may be busy with many joining hosts
 
 
 def options_in(text: str) -> dict[str, str] | None:

@@ -11,7 +11,8 @@ from tulle.problems import Code, Problem
 from tulle.text import some_of
 
 _COMPARED = [field for field in LEARNED if field != "ipalloc_range"]
-"""Hosts with different ranges refuse each other, and a host may turn address allocation off."""
+"""The address range is not compared: hosts with different ranges refuse each other anyway, and a single host
+may have none."""
 
 
 def differing_options(mesh: Mesh, options: LaunchOptions) -> list[Problem]:

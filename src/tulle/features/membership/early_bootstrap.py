@@ -1,7 +1,8 @@
 """Starts the IPAM bootstrap as soon as this host has reached one of its configured peers.
 
-Otherwise the first container would start it, and other hosts may be unreachable by then. A host without
-configured peers never starts it here, because a ring of its own would keep it out of other clusters.
+Otherwise the first container would start the bootstrap, and other hosts may be unreachable by then. A host
+without configured peers waits for its first container, because a ring of its own would keep it out of other
+clusters.
 """
 
 from tulle.core.ipam.addresses import Addresses
@@ -16,6 +17,8 @@ started without peers would both propose a ring."""
 
 
 class EarlyBootstrap:
+    """Watches the connections while this host has no IPAM ring, and starts the vote on the first ring."""
+
     def __init__(self, runner: NodeRunner, addresses: Addresses) -> None:
         self._runner, self._addresses = runner, addresses
         self._check = Check("the IPAM bootstrap", self._vote_if_connected, debounce=DELAY)

@@ -1,8 +1,9 @@
 """Records that this host belongs to an encrypted cluster, so that it refuses to start unauthenticated if it
 loses its password or its state (``daemon/state/credentials.py``).
 
-There are two records, so that one survives: a file outside the state directory, and a record in the state
-file for a container that is created again without its password.
+There are two records, so that one survives. A file outside the state directory outlasts a lost state. A
+record in the state file protects a daemon in a container, which may be recreated without its password and
+without that file.
 """
 
 import asyncio
@@ -58,6 +59,7 @@ class EncryptionRecord:
         return None
 
     def _update(self, current: bytes | None) -> None:
+        """Write the file. ``current``: the password after a rotation; all earlier passwords are replaced."""
         replaced = safeguards.replaced_passwords(self._state_dir)
         if current is not None:
             replaced.update(map(safeguards.digest, self._used_passwords))

@@ -3,9 +3,10 @@
 When a host first starts, or moves to another cluster, it asks its peers for their values. If it has no peers,
 or none responds, it gets a new cluster's defaults. A flag always takes precedence.
 
-If it has peers, but none tells it the limits of published ports, its record is *provisional*. The host then
-opens no published ports until a neighbour tells it (``late_inheritance``), or the user gives it
-``--published-addresses``.
+The values are stored in one record. They include the *limits* of published ports: the ports and addresses on
+which a host may open them. If the host has peers, but none of them sends the limits, the record is
+*provisional*. The host then opens no published ports until a neighbour sends the limits
+(``late_inheritance``), or the user sets ``--published-addresses``.
 
 A host without the record was upgraded from 0.15, or is a Kubernetes node that replaces Weave Net. It has the
 values in ``OMITTED``.
@@ -35,10 +36,12 @@ log = logging.getLogger(__name__)
 NEW_CLUSTER = {"container_ipv6": ON_REQUEST, "weave_net_peers": REFUSE}
 _KIND, _KEY = "daemon", "inherited-options"
 REFUSES_WEAVE_NET = Record(_KIND, _KEY, msgspec.json.encode({"weave_net_peers": REFUSE}))
-"""For a new Kubernetes node, and a new cluster on an upgraded host. Their containers keep their IPv6."""
+"""The record of a new Kubernetes node, or of an upgraded host that starts a new cluster. It leaves out
+``container_ipv6``, so their containers keep their IPv6 addresses."""
 _PROVISIONAL = "provisional"
+"""The key in a provisional record. Its value is a ``Missing``."""
 KNOWS_LIMITS = "knows_port_limits"
-"""In the handshake's options: "true" or "false"."""
+"""The key in the handshake's options that says whether the sender knows the limits: "true" or "false"."""
 _ASKING_TIME = 8.0
 """Seconds after which no further peer is asked, because the start waits for the answer."""
 _DOCKER_TIMEOUT = 3.0
@@ -48,7 +51,7 @@ class Missing(StrEnum):
     """What a provisional record lacks."""
 
     ALL = "all"
-    """No peer has responded, but a join token proves that the cluster exists. Or its options were invalid."""
+    """A peer has sent invalid options. Or none has responded, although this host has a join token."""
     LIMITS = "limits"
     """A peer has responded, but without the limits of published ports."""
     LIMITS_IF_ANY = "limits-if-any"
@@ -87,7 +90,8 @@ def to_pass_on(options: LaunchOptions) -> dict[str, str]:
 def for_handshake(options: LaunchOptions) -> str:
     """The options that this host announces to its neighbours and to new hosts, as JSON."""
     knows = {KNOWS_LIMITS: "false" if options.awaits_port_limits else "true"}
-    # Only the subnets of `cluster encrypt`, for the hosts that were off. An option concerns only this host.
+    # Hosts that were off during `cluster encrypt` need its trusted subnets. Subnets that a user has set as an
+    # option apply only to this host, so they are not announced.
     trusted = as_texts(options, {"trusted_subnets"} - options.given)
     return json.dumps(as_texts(options, LEARNED) | to_pass_on(options) | trusted | knows)
 
@@ -107,7 +111,10 @@ def with_inherited(options: LaunchOptions, records: Sequence[Record]) -> LaunchO
 
 
 async def inherit(options: LaunchOptions, password: bytes | None) -> Record:
-    """The record for a host that enters a cluster. ``password``: None with a join token, or without any."""
+    """Ask the peers, and return the record for a host that enters a cluster.
+
+    ``password`` is None if the host has a join token, or is unauthenticated.
+    """
     peers = [*options.peers, *(await _swarm_managers(options) if options.plugin_v2 else ())]
     return _record(await asyncio.to_thread(_ask_peers, peers, options, password), options)
 
@@ -124,7 +131,7 @@ def check(announced: Mapping[str, str]) -> None:
 
 
 def final_record(options: LaunchOptions, records: Sequence[Record], announced: Mapping[str, str]) -> Record:
-    """What replaces a provisional record, given the options of a neighbour."""
+    """The record that replaces a provisional record, with the options that a neighbour has announced."""
     taken = INHERITED if what_is_missing(records) is Missing.ALL else PORT_LIMITS
     kept = {field: text for field, text in _texts(records).items() if field not in (*taken, _PROVISIONAL)}
     return _record(kept | {field: announced[field] for field in taken if field in announced}, options)
@@ -135,22 +142,25 @@ def _texts(records: Sequence[Record]) -> dict[str, str]:
 
 
 def has_same_values(record: Record, records: Sequence[Record]) -> bool:
+    """Whether ``record`` has the same option values as the record that is stored in ``records``."""
     return _decoded(record.value) == _decoded(next(saved_values(records, _KIND, _KEY)))
 
 
 def _record(values: dict[str, str], options: LaunchOptions) -> Record:
+    """The record with these values, adjusted for the options that the user has given."""
     for field in options.given.intersection(INHERITED):
-        if field in NEW_CLUSTER:  # a supervisor may omit the flag of `init` later
+        if field in NEW_CLUSTER:  # stored, because later starts may lack the flag that `init` had
             values[field] = getattr(options, field)
-        else:  # `set --unset` must end a limit that the user has set
+        else:  # a limit is not stored, so that `set --unset` removes it
             values.pop(field, None)
     return Record(_KIND, _KEY, msgspec.json.encode(values))
 
 
 def _ask_peers(peers: Sequence[str], options: LaunchOptions, password: bytes | None) -> dict[str, str]:
-    """The values of the first tulle host that responds."""
+    """The values for the record: those of the first tulle host that responds, or else defaults."""
     deadline = time.monotonic() + _ASKING_TIME
-    # An upgraded host has lost its state, as when a managed plugin is replaced by a new version.
+    # An upgraded host gets here only after it has lost its state, as when a managed plugin is replaced by a
+    # new version. It keeps the behaviour of the earlier release.
     fallback = dict(OMITTED if options.is_upgraded else NEW_CLUSTER)
     missing = Missing.LIMITS_IF_ANY if peers and not options.is_upgraded else None
     for peer in peers:

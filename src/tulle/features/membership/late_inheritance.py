@@ -1,11 +1,13 @@
 """Completes a provisional record of the cluster's options (``inherited_options``) from a neighbour.
 
-Until then, this host opens no published ports, because its cluster may restrict them. Options do not change
-while the daemon runs, so it restarts within its process if they differ.
+Until then, this host opens no published ports, because its cluster may have *limits* for them. Options do not
+change while the daemon runs, so if the learned values differ, the daemon restarts within its process.
 
-The hosts of a new cluster may all list each other as peers, so that none of them knows any limits. A host
-whose peers were all down concludes that there are none if all its neighbours wait too, and it either
-reaches all its peers or has bootstrapped IPAM with these neighbours, which needs a majority of the peers.
+The hosts of a new cluster may all list each other as peers. Each of them then waits for the others' limits.
+So a host whose peers were all down at its first start concludes that there are no limits if both hold:
+
+- All its neighbours are waiting too.
+- It reaches all its peers, or it has bootstrapped IPAM with its neighbours, which needs a majority.
 """
 
 import logging
@@ -37,7 +39,7 @@ INTERVAL = 5.0
 
 
 class LateInheritance:
-    """``open_ports`` is called if the options that this daemon has started with prove right."""
+    """Asks the neighbours until one knows the options. If these need no restart, it calls ``open_ports``."""
 
     def __init__(self, core: Core, open_ports: Callable[[], None]) -> None:
         self._core, self._open_ports = core, open_ports
@@ -67,9 +69,9 @@ class LateInheritance:
         return None
 
     async def _ask_neighbours(self) -> Mapping[str, str] | None:
-        """The options of the cluster; None if they are not known yet."""
+        """The options of the cluster; empty for a new cluster, and None if they are not known yet."""
         mesh, problem = self._core.runner.node.mesh, None
-        # Before the requests, so that it does not count a neighbour that connects during them.
+        # Evaluated before the requests below: a neighbour that connects meanwhile has not been asked.
         is_new_cluster = self._missing is Missing.LIMITS_IF_ANY and (
             self._reaches_all_peers() or self._has_founded_cluster()
         )
@@ -87,7 +89,7 @@ class LateInheritance:
             is_new_cluster &= announced.get(KNOWS_LIMITS) == "false"
             to_ask[link.peer] = announced
         self.problem = problem
-        # These may have learned since their start that there are no limits.
+        # A handshake has the state at the time of connecting, so ask what these neighbours know by now.
         limits = await limits_of(list(to_ask)[:MAX_ASKED], self._core.runner.node, self._core.rpc)
         for peer, text in limits.items():
             announced = to_ask[peer] | ({"published_addresses": text} if text else {})

@@ -1,8 +1,8 @@
-"""The messages with which one host encrypts an unauthenticated cluster, and the others agree.
+"""The messages of ``tulle cluster encrypt``, which turns on encryption in an unauthenticated cluster.
 
-That host first asks for the hosts' keys, by RPCs. It then sends each other host an ``OFFER`` with the state
-of the encrypted cluster. Each replies with an ``ANSWER``: "", or why it does not accept the offer. ``BEGIN``
-then tells them to use that state.
+The *initiator*, on which the user runs the command, first asks for the hosts' keys, by RPCs.
+It then sends each other host an ``OFFER`` with the state of the encrypted cluster. Each host replies with an
+``ANSWER``: "", or why it does not accept the offer. ``BEGIN`` then tells the hosts to use that state.
 
 Unlike RPCs (``core.node.rpc``), these three messages change what hosts do.
 """
@@ -25,7 +25,7 @@ _FORMAT = 1
 
 
 class Initiator(msgspec.Struct, frozen=True, array_like=True):
-    """The host that asks for another host's key, with its own key. ``trusted_subnets``: see ``Offer``."""
+    """The request of both RPCs: the caller's peer ID and host key. ``trusted_subnets``: see ``Offer``."""
 
     name: int
     key: bytes
@@ -33,7 +33,7 @@ class Initiator(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Ready(msgspec.Struct, frozen=True):
-    """The host key, and the neighbours to which no encrypted frames pass."""
+    """A host's reply to ``READY_RPC``: its key, and the neighbours that its encrypted frames cannot reach."""
 
     key: bytes
     blocked: list[str]
@@ -51,7 +51,7 @@ class Offer(msgspec.Struct, frozen=True, array_like=True):
 
 
 class _Message(msgspec.Struct, frozen=True, array_like=True):
-    """``number`` identifies the attempt."""
+    """``kind`` is OFFER, ANSWER or BEGIN. ``number`` identifies the attempt to encrypt the cluster."""
 
     kind: int
     number: int

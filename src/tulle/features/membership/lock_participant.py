@@ -1,7 +1,7 @@
 """Every host's part in ``tulle cluster encrypt``: it answers the survey, agrees, and restarts as a member.
 
-``locking`` describes the steps. A host that is off, or misses BEGIN, notices later that the others know its
-key, and follows (``peer_keys``).
+``locking`` describes the steps. A host that is off, or misses BEGIN, later finds that the others have
+admitted its key, and then restarts as a member too (``peer_keys``).
 """
 
 import logging
@@ -59,7 +59,10 @@ class Attempt(msgspec.Struct, frozen=True):
 
 
 class Participant:
-    """``on_answer`` gets each ANSWER to the current attempt, which this host has then offered."""
+    """Serves the initiator's RPCs, and handles the messages of ``lock_channel``.
+
+    If this host is the initiator, ``on_answer`` gets each host's ANSWER to the current attempt.
+    """
 
     def __init__(self, core: Core, host_key: HostKey, on_answer: Callable[[PeerName, str], None]) -> None:
         self._runner, self._node, self._rpc = core.runner, core.runner.node, core.rpc
@@ -92,7 +95,7 @@ class Participant:
         return self.me.key.public
 
     async def _serve_ready(self, initiator: Initiator) -> Ready:
-        """Encrypted frames need the mesh's UDP port, which the sleeve tests."""
+        """Reply to the survey. Encrypted frames need the mesh's UDP port, so probe that with the sleeve."""
         await self._remember_caller(initiator)
         trusted = flag_values.subnets(initiator.trusted_subnets)
 
@@ -107,7 +110,10 @@ class Participant:
         return Ready(self.me.key.public, self._blocked_neighbours(trusted))
 
     async def _remember_caller(self, initiator: Initiator) -> None:
-        """Remember the caller: it may encrypt the cluster immediately, and rely on this host to follow."""
+        """Store the caller's key before this host reveals its own key.
+
+        The caller may encrypt the cluster while this host is off. This host then needs the key to join it.
+        """
         self.must_be_unauthenticated()
         name = PeerName(initiator.name)
         if len(initiator.key) != PUBLIC_SIZE:

@@ -1,9 +1,10 @@
 """Decides which hosts ``tulle cluster encrypt`` makes members. It does no I/O.
 
-Each other host is exactly one of these:
+The input is a *survey*, in which this host has asked all hosts for their keys (``locking``). Each other host
+is exactly one of these:
 
     ready       has answered the survey, and becomes a member now
-    off         is unreachable, but its key is stored here: it becomes a member, and follows later
+    off         is unreachable, but its key is stored here: it becomes a member, and joins on return
     outside     cannot become a member: it has failed the survey, or is unreachable and its key is unknown
     left out    must not become a member, because the user says so (``LockTerms.without``)
 """
@@ -26,11 +27,11 @@ class Survey(msgspec.Struct, frozen=True):
     ready: Mapping[PeerName, Ready]
     failed: Mapping[PeerName, str]  # why each of these is not ready
     stored_keys: Mapping[PeerName, bytes]
-    reachable: Set[PeerName]  # after the last response
+    reachable: Set[PeerName]  # the hosts that had a route after the last response
 
 
 class LockPlan(msgspec.Struct, frozen=True):
-    """``members`` has the key of each other host that is ready or off."""
+    """The result of the classification. ``members`` has the key of each other host that is ready or off."""
 
     members: Mapping[PeerName, bytes]
     present: Set[PeerName]  # the members that are ready, and must agree
@@ -57,7 +58,7 @@ def plan_lock(survey: Survey, without: Sequence[str], host_of: Callable[[PeerNam
     def name_of(peer: PeerName) -> str:
         return host_of(peer).display_name
 
-    # A host that has just stopped fails the survey, but loses its route meanwhile.
+    # A host that has failed the survey is off only if it has also lost its route: it has just stopped.
     off = survey.stored_keys.keys() - survey.ready.keys() - (survey.failed.keys() & survey.reachable)
     outside = {peer: why for peer, why in survey.failed.items() if peer not in off}
     keys = {peer: response.key for peer, response in survey.ready.items() if peer != survey.me}
@@ -81,8 +82,11 @@ def _listed(host: Host, is_off: bool) -> LockedHost:
 def _blocked_pairs(
     ready: Mapping[PeerName, Ready], left_out: Set[PeerName], host_of: Callable[[PeerName], Host]
 ) -> list[str]:
-    """The pairs of hosts between which UDP is blocked, without the hosts that are ``left_out``. Responses
-    have only host names, so a left-out host's name still counts if a remaining host has the same name."""
+    """The pairs of hosts between which UDP is blocked, without the hosts that are ``left_out``.
+
+    Responses have only host names. So a pair is still listed if a left-out host shares its name with a
+    remaining host.
+    """
     remaining = ready.keys() - left_out
     ignored = {host_of(peer).name for peer in left_out} - {host_of(peer).name for peer in remaining}
     pairs = {

@@ -1,9 +1,12 @@
 """Remembers the host keys of an unauthenticated cluster, so that it can be encrypted while hosts are off.
 
-A host that was off finds the others unreachable when it returns. It then tries the encrypted handshake with
-their stored keys. If one of them knows its key, they have encrypted the cluster, and it follows, with the
-trusted subnets that they announce. That needs their addresses, so a host stores the key and address of a
-caller before it reveals its own key.
+A host that was off during ``cluster encrypt`` cannot connect to the others when it returns. It then tries the
+encrypted handshake with their stored keys. If one of them knows the returning host's key, the cluster was
+encrypted with that host as a member. The host then *follows*: it restarts as a member, with the trusted
+subnets that the others announce.
+
+To follow, a host needs another member's key and address. So it stores both for each caller before it reveals
+its own key to that caller.
 """
 
 import asyncio
@@ -30,7 +33,7 @@ from tulle.mesh.peername import PeerName, format_name, parse_name
 from tulle.mesh.wire_protocol import Features
 
 KEYS = "open-host-key"
-"""The kind of the records: the key of a host, and then its address in MessagePack."""
+"""The record kind. Each value is a host's public key, followed by its address in MessagePack."""
 
 PAUSE, RETRY = 0.5, 30.0
 """Seconds between two checks, and until a host that did not send its key is asked again."""
@@ -87,7 +90,7 @@ class PeerKeys:
             reachable = set(self._runner.node.hosts.others())
             self._forget_removed(reachable)
             await self._request_missing_keys(reachable)
-            # Not all known hosts: `cluster encrypt --without` may have left some of them out.
+            # Trust only the hosts that have responded: `cluster encrypt --without` leaves some hosts out.
             if trusted := await self._encrypted_meanwhile(reachable):
                 changes = follow(self._me, {peer: self.keys[peer] for peer in trusted}, self._rng, now())
                 subnets, *others = set(trusted.values())
@@ -156,14 +159,14 @@ class PeerKeys:
 
 
 def _trusted_subnets(features: Features) -> str:
-    """Raises UserError."""
+    """The trusted subnets that a host announces in its handshake. Raises UserError if they are invalid."""
     text = (options_in(features.values.get(OPTIONS, "")) or {}).get("trusted_subnets", "")
     flag_values.subnets(text)  # only validates them
     return text
 
 
 def is_key_record(record: Record) -> bool:
-    """Whether a record of the kind ``KEYS`` can be read. May raise what its parsers do."""
+    """Whether a record of the kind ``KEYS`` can be read. A damaged record may raise instead."""
     parse_name(record.key)
     _address(record.value[PUBLIC_SIZE:])
     return len(record.value) >= PUBLIC_SIZE

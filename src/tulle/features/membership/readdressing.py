@@ -2,10 +2,12 @@
 
 That happens after this host has moved to another cluster, or an ephemeral host has lost its addresses.
 
-``reconcile`` asks the hosts that own their ranges for all addresses in use here, and replaces those that are
-denied or not granted in time. On a Docker network, Docker reconnects the container (``_reconnect``);
-otherwise tulle changes the address itself (``_change``). On an isolated network, IPAM may have allocated
-an address of the reserve, while the container has the corresponding address of its subnet (``_as_shown``).
+For each address in use here, ``reconcile`` asks the host that owns that part of the range to hand it over. An
+address that the owner denies, or does not grant in time, is replaced. On a Docker network, Docker reconnects
+the container (``_reconnect``); otherwise tulle changes the address itself (``_change``).
+
+On an isolated network, IPAM may have allocated an address of the reserve, while the container has the
+corresponding address of the network's subnet. ``_as_shown`` translates the first into the second.
 """
 
 import asyncio
@@ -39,14 +41,12 @@ class Readdressing:
         self._containers, self._exposures, self._docker = core.containers, core.exposures, docker
         self._addresses, self._names = core.containers.addresses, core.containers.names
         self._logged_failures: set[str] = set()
-        """The logged failures. An ephemeral host repeats the attempt until an address is free."""
+        """Each failure is logged only once, because an ephemeral host retries until an address is free."""
         self._got_same_address: set[tuple[str, IPv4Address]] = set()
         """The containers that got their former address again from Docker, each with that address."""
 
     async def reconcile(self) -> list[str]:
-        """Wait until each address in use here is ours or replaced. Returns a line for each replaced
-        address.
-        """
+        """Wait until this host owns or has replaced each address in use. Returns the lines for the user."""
         began = time.monotonic()
         lines: list[str] = []
         tried: set[IPv4Address] = set()
@@ -59,7 +59,7 @@ class Readdressing:
         return lines
 
     async def replace(self, holder: str, address: IPv4Address) -> list[str]:
-        """Replace an address; returns a message for the user."""
+        """Replace an address. Returns the lines for the user: the new address, or why there is none."""
         try:
             async with asyncio.timeout(ALLOCATION_TIMEOUT):
                 lines = await self._replace(holder, address)
@@ -79,7 +79,7 @@ class Readdressing:
         on_network, shown = self._as_shown(holder, address)
         endpoints = self._containers.endpoints.on(on_network)
         endpoint = next((endpoint for endpoint in endpoints if shown in endpoint.addresses), None)
-        if endpoint is None:  # nobody uses it now
+        if endpoint is None:  # no container uses the address now
             # The names go first, because after the release, an ephemeral host may let traffic pass again.
             self._names.address_gone(holder, shown.ip)
             self._addresses.release(holder, shown.ip)
@@ -97,7 +97,10 @@ class Readdressing:
         return [f"{name}: {shown.ip} -> {new}{restart}"]
 
     async def _reconnect(self, endpoint: Endpoint, former: IPv4Address) -> str:
-        """An engine that allocates addresses itself may choose the same. Then it is not asked again."""
+        """Have Docker reconnect a container, and return its new address. Raises UserError.
+
+        If Docker allocates the addresses itself, it may choose the same again. There is then no second try.
+        """
         if self._docker is None:
             raise UserError("Docker is turned off for this daemon")
         if (endpoint.container.id, former) not in self._got_same_address:
@@ -108,7 +111,7 @@ class Readdressing:
 
     def _as_shown(self, holder: str, address: IPv4Address) -> tuple[Network, IPv4Interface]:
         """The network of an address that IPAM has allocated, and the address that the container has for it.
-        On an isolated network, the first may be in the reserve."""
+        They differ if the allocated address is in the reserve."""
         networks, allocated = self._containers.networks.addresses, self._addresses.held_by(holder)
         for network, in_container in networks.by_network(allocated):
             allocations = networks.held_for(network, allocated) if network.isolated else in_container

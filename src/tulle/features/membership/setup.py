@@ -1,8 +1,8 @@
-"""The marker of a host that nobody has set up.
+"""The marker in the state file of a host on which no user has run ``init`` or ``join``.
 
-0.15 started without credentials after ``systemctl enable --now tulle``, and stored ``NOT_SET_UP``. Such a
-host would admit any machine. So, like a new host, it starts only with credentials or ``--unauthenticated``,
-which remove the marker.
+In 0.15, ``systemctl enable --now tulle`` started a daemon without credentials, which stored ``NOT_SET_UP``.
+Such a host would admit any machine. So, like a new host, it now starts only with credentials or with
+``--unauthenticated``. That start saves ``SET_UP``, which deletes the marker.
 """
 
 from tulle.events import Save

@@ -1,7 +1,7 @@
 """Plugs ephemeral hosts into the daemon.
 
-When the lease ends, other hosts may reuse this host's addresses. So the fence then *closes*: it cuts the
-containers off. ``_holder`` tracks the lease; it is None on a permanent host.
+When an ephemeral host's lease expires, other hosts may reuse its addresses. So its fence then *closes*: the
+kernel cuts its containers off. ``_holder`` tracks the lease, and is None on a permanent host.
 """
 
 import logging
@@ -47,7 +47,7 @@ class Ephemeral(Feature):
         """Keep the fence current, and replace the container addresses that keep it closed.
 
         A host that was removed from the cluster and has a lease again has lost its addresses. Its fence opens
-        when no container has an address of another host.
+        only when none of its containers has an address that now belongs to another host.
         """
         assert self._holder is not None
         assert self._fence is not None

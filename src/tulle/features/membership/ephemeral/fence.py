@@ -31,13 +31,16 @@ def suspended_seconds() -> float:
 
 
 def remove_fence(kernel: Kernel) -> None:
-    """For a permanent host whose machine was ephemeral, and has lost its state."""
+    """Remove a leftover fence, on a machine that was ephemeral, lost its state, and is now permanent."""
     if isinstance(kernel.path, KernelPath) and kernel.path.fence != NO_FENCE:
         kernel.path.set_fence(NO_FENCE)
 
 
 class KernelFence:
-    """Continues the lease of the previous daemon. Raises UserError without eBPF."""
+    """Writes each new deadline of the lease into the kernel. Raises UserError without eBPF.
+
+    At the start, it takes over the deadline that the previous daemon has left there.
+    """
 
     def __init__(self, kernel: Kernel, runner: NodeRunner, holder: Holder) -> None:
         self._kernel, self._runner, self._holder = kernel, runner, holder
@@ -58,7 +61,7 @@ class KernelFence:
     def check_clock(self) -> None:
         """Shorten the lease by the time for which the machine was suspended since the last call.
 
-        Until then, deadlines are written too early, which is safe.
+        Between a suspend and this call, the written deadlines are too early, which is safe.
         """
         slept = suspended_seconds() - self._boot_time_offset
         if slept >= _MIN_SUSPEND:

@@ -1,4 +1,7 @@
-"""Removes the networks that departed ephemeral hosts have left behind, such as CI jobs' networks."""
+"""Removes the networks that departed ephemeral hosts have left behind, such as CI jobs' networks.
+
+A network is *transient* if an ephemeral host has created it, until a permanent host connects a container.
+"""
 
 import logging
 import time
@@ -16,7 +19,7 @@ INTERVAL = 5.0
 """Seconds between two checks while there are transient networks."""
 
 GRACE = 10.0
-"""Seconds for which a network must look abandoned: containers restart, and news of hosts arrives late."""
+"""Seconds for which a network must look abandoned: containers restart, and gossip can be late."""
 
 
 class TransientNetworks(Feature):
