@@ -39,12 +39,14 @@ EXPOSED: list[Path] = [
 
 
 class Stage(NamedTuple):
-    """``working``: paths that must be open. ``clients``: those that probe; empty for all."""
+    """``working``: paths that must be open. ``clients``: those that probe; empty for all. ``router``: the
+    host through which the LAN routes."""
 
     name: str
     matrix: Matrix
     working: list[Path]
     clients: list[str]
+    router: str
 
 
 def _populate(site: Site, docker: Engine, podman: NewPodmanHost, gateway: Host) -> None:
@@ -109,9 +111,9 @@ def whole_site() -> Iterator[Iterator[Stage]]:
         def with_each_router(name: str, working: list[Path]) -> Iterator[Stage]:
             site.route_lan_through(near)
             with site.matrix() as matrix:
-                yield Stage(name, matrix, working, [])
+                yield Stage(name, matrix, working, [], near.short)
                 site.route_lan_through(podman)
-                yield Stage(f"{name}, through {podman.short}", matrix, [], ["lan"])
+                yield Stage(f"{name}, through {podman.short}", matrix, [], ["lan"], podman.short)
 
         def stages() -> Iterator[Stage]:
             yield from with_each_router("at first", WITH_DAEMONS)
