@@ -1,10 +1,13 @@
-"""Adapts an eBPF object to kernels that have no BTF of their own, as on Raspberry Pi OS
+"""Adapts an eBPF object to kernels that have no BTF (type information) of their own, as on Raspberry Pi OS
 (https://github.com/raspberrypi/linux/issues/6622).
 
-The verifier checks a global function once, by the types of its arguments. It recognizes the packet argument
-by comparing it with the kernel's own BTF or, since Linux 6.8, by a tag (``btf_prepare_func_args`` in
-kernel/bpf/btf.c). Otherwise it refuses the program. A static function is checked at each call and needs no
-types, which takes much longer.
+The verifier checks a global eBPF function only once, from the types of its arguments. So it must know which
+argument is the packet. It finds that out by comparing the type with the kernel's own BTF or, since Linux 6.8,
+from a tag on the argument (``btf_prepare_func_args`` in kernel/bpf/btf.c). With neither, it refuses the
+program.
+
+So this module adds the tags where the kernel accepts them, and otherwise makes the functions static. A static
+function needs no types, but the verifier checks it again at each call, which takes much longer.
 """
 
 import ctypes
@@ -14,9 +17,9 @@ from tulle.host.bpf.libbpf import libbpf
 from tulle.host.system.kernel_version import kernel_version
 
 _KERNEL_BTF = "/sys/kernel/btf/vmlinux"
-_POINTER, _FUNCTION = 2, 12
-_STATIC = 0
-_VOID = 0
+_POINTER, _FUNCTION = 2, 12  # kinds of BTF types
+_STATIC = 0  # the linkage of a static function
+_VOID = 0  # the number of the type ``void``
 _KPROBE_PROGRAM = 2
 
 
@@ -39,14 +42,15 @@ class _Parameter(ctypes.Structure):
 
 
 def is_in_kernel() -> bool:
+    """Whether the kernel has BTF of its own, so that the object needs no change."""
     return os.path.exists(_KERNEL_BTF)
 
 
 def can_tag_arguments() -> bool:
     """Whether the kernel and libbpf both accept the tag that marks a packet argument.
 
-    Since 1.4, libbpf tests tags with a kprobe program (its ``probe_kern_arg_ctx_tag``), and removes them if
-    it cannot load one.
+    Since version 1.4, libbpf tests the kernel's support with a kprobe program (its
+    ``probe_kern_arg_ctx_tag``). If it cannot load such a program, it removes the tags.
     """
     if kernel_version() < (6, 8):
         return False
@@ -56,16 +60,16 @@ def can_tag_arguments() -> bool:
 
 
 def adapt_packet_functions(bpf_object: int) -> None:
-    """Tag the packet arguments of an object that is not loaded yet or, without tags, make their functions
-    static.
+    """Tag the packet arguments of the global functions. If tags cannot be used, make these functions static.
 
-    In tulle's programs, a global function's only pointer argument is the packet.
+    ``bpf_object``: libbpf's pointer to an object that is not loaded yet. In tulle's programs, a global
+    function's only pointer argument is the packet.
     """
     library = libbpf()
     btf = library.pointer("bpf_object__btf", bpf_object)
 
     def type_of(number: int) -> _Type:
-        """Valid until a type is added."""
+        """The BTF type with this number. The result points into libbpf's memory, until a type is added."""
         return _Type.from_address(library.pointer("btf__type_by_id", btf, number))
 
     def parameters(function: int) -> ctypes.Array[_Parameter]:
@@ -73,6 +77,7 @@ def adapt_packet_functions(bpf_object: int) -> None:
         end = ctypes.addressof(prototype) + ctypes.sizeof(prototype)
         return (_Parameter * int(prototype.vlen)).from_address(end)
 
+    # For each packet argument: the type number of its function, and its position among the parameters.
     packet_arguments = [
         (number, position)
         for number in range(1, library.value("btf__type_cnt", btf))
@@ -84,7 +89,8 @@ def adapt_packet_functions(bpf_object: int) -> None:
         for function, _ in packet_arguments:
             type_of(function).vlen = _STATIC
         return
-    void_pointer = library.call("btf__add_ptr", btf, _VOID)  # the kernel would look up any other type
+    # A tagged argument must be a ``void *``: the kernel would look up any other type in its missing BTF.
+    void_pointer = library.call("btf__add_ptr", btf, _VOID)
     for function, position in packet_arguments:
         parameters(function)[position].type = void_pointer
         library.call("btf__add_decl_tag", btf, b"arg:ctx", function, position)

@@ -1,7 +1,8 @@
-"""Attaches eBPF programs to network devices (tc).
+"""Attaches eBPF programs to network devices, as tc filters.
 
-A filter stays in the kernel without the process that attached it. It is identified by its priority and
-handle, and can be replaced in one step.
+A filter stays in the kernel after the process that attached it exits. It is identified by its priority and
+handle, and can be replaced atomically. All of tulle's filters have the same ``PRIORITY``, so different
+handles allow several programs on one hook.
 """
 
 import ctypes
@@ -40,9 +41,10 @@ def _ensure_hooks(ifindex: int) -> None:
 
 
 def attach(ifindex: int, direction: Direction, program: int, handle: int = HANDLE) -> None:
-    """Attach a program to a hook, which is created if the device has none.
+    """Attach the program with this descriptor to a hook, which is created if the device has none.
 
-    It replaces tulle's program with this handle in one step. A new handle runs before the existing handles.
+    If tulle already has a program with this handle there, it is replaced atomically. A program with a new
+    handle runs before tulle's existing programs.
     """
     hook, options = _hook(ifindex, direction), _options(handle, program, _REPLACE)
     try:

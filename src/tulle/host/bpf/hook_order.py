@@ -1,8 +1,12 @@
-"""Finds what runs before tulle's tc filter on a device, and attaches programs in front of it.
+"""Lists the programs and filters on a device's tc hooks, and attaches programs with TCX, before tulle's
+filter.
 
-Since Linux 6.6, TCX programs run first, in the order of their list (``sch_handle_ingress`` and ``tcx_run`` in
-net/core/dev.c). Then come the tc filters, by priority. Like a filter, a TCX program stays in the kernel
-without the process that attached it. All functions block, and raise OSError.
+TCX is the kernel's newer way to attach eBPF programs to these hooks (Linux 6.6). TCX programs run first, in
+the order of their list (``sch_handle_ingress`` and ``tcx_run`` in net/core/dev.c). Then come the tc filters,
+by priority. Like a filter, a TCX program stays in the kernel after the process that attached it exits.
+
+``program`` is a file descriptor, and ``program_id`` the kernel's id of a program. All functions block, and
+raise OSError.
 """
 
 import ctypes
@@ -34,8 +38,9 @@ def has_earlier_filter(rtnl: NetlinkSocket, ifindex: int, direction: Direction) 
 
 
 def tc_filters(rtnl: NetlinkSocket, ifindex: int, direction: Direction) -> list[tuple[int, int]]:
-    """The priority and handle of each filter, in their order. The kernel lists an extra entry with the handle
-    0 before the filters of each priority.
+    """The priority and handle of each filter, in the order in which they run.
+
+    The kernel lists an extra entry with the handle 0 before the filters of each priority.
     """
     filters = rtnl.request(_GET_FILTERS, DUMP, _FILTER.pack(0, ifindex, 0, _PARENTS[direction], 0))
     headers = (_FILTER.unpack_from(body) for _, body in filters)

@@ -11,7 +11,7 @@ from collections import deque
 from ctypes import POINTER, c_bool, c_char_p, c_int, c_size_t, c_uint32, c_uint64, c_void_p
 from typing import Any
 
-_WARNING = 0
+_WARNING = 0  # the log level ``LIBBPF_WARN``
 _MAX_WARNINGS = 64
 
 
@@ -146,11 +146,13 @@ _SIGNATURES: dict[str, tuple[Any, tuple[Any, ...]]] = {
     "bpf_tc_detach": (c_int, (POINTER(TcHook), POINTER(TcOptions))),
     "bpf_tc_query": (c_int, (POINTER(TcHook), POINTER(TcOptions))),
 }
+"""The result type and the argument types of each function that tulle calls."""
 
 
 class LibBpf:
-    """Wraps the functions of the loaded libbpf, and turns their error codes into OSError. ``warnings`` has
-    its latest messages.
+    """Calls the functions of libbpf by name, and turns their error codes into OSError.
+
+    ``warnings`` has the library's latest warnings, which include the verifier's log.
     """
 
     def __init__(self) -> None:
@@ -193,6 +195,7 @@ class LibBpf:
         getattr(self._library, name)(pointer)
 
     def _print(self, level: int, form: bytes, arguments: int) -> int:
+        """libbpf's log callback. ``form`` is a printf format, and ``arguments`` points to its ``va_list``."""
         if level == _WARNING:
             buffer = ctypes.create_string_buffer(1 << 16)
             self._libc.vsnprintf(buffer, c_size_t(len(buffer)), form, c_void_p(arguments))

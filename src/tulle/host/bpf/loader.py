@@ -1,8 +1,9 @@
-"""Loads the compiled eBPF programs, and reuses the maps of running ones.
+"""Loads the compiled eBPF programs, and takes over the maps of the programs that already run.
 
-Programs on a device and their maps continue without the daemon. A new daemon finds the maps through the
-programs. It uses those with the same layout, and copies the others to its own: newer versions only append
-fields to values (``layout.h``).
+Attached programs and their maps keep working without the daemon. A new daemon first finds these maps through
+the running programs (``maps_of_programs``), and then passes them to ``BpfObject.load``. If a map has the same
+shape in both versions, the new programs share it with the old programs. Otherwise its entries are copied to a
+new map. That works because newer versions only append fields to values (``layout.h``).
 """
 
 import contextlib
@@ -22,11 +23,11 @@ _SHOWN_LOG_LINES = 4
 _PERCPU_HASH, _PERCPU_ARRAY, _LRU_HASH, _LRU_PERCPU_HASH = 5, 6, 9, 10
 """Values of ``enum bpf_map_type``."""
 _NOT_COPIED = frozenset({_PERCPU_HASH, _PERCPU_ARRAY, _LRU_HASH, _LRU_PERCPU_HASH})
-"""Types of maps that are not copied: per-CPU counters, and learned MAC addresses (an LRU hash)."""
+"""Maps of these types start empty if their shape changes: per-CPU counters, and learned MAC addresses."""
 
 
 class MapShape(msgspec.Struct, frozen=True):
-    """The properties that must be equal before a map can be shared."""
+    """The properties of a map that must be equal in two versions, so that their programs can share it."""
 
     kind: int
     key_size: int
@@ -43,8 +44,9 @@ class FoundMap(msgspec.Struct, frozen=True):
 
 
 class BpfObject:
-    """A compiled eBPF object file, by default tulle's own, opened with libbpf. ``load`` loads it into the
-    kernel; then it provides the programs and maps.
+    """A compiled eBPF object file, by default tulle's own, opened with libbpf.
+
+    Call ``load`` to load it into the kernel. After that, the other methods provide its programs and maps.
     """
 
     def __init__(self, data: bytes | None = None) -> None:
@@ -52,7 +54,7 @@ class BpfObject:
         self.data = data or (files("tulle.host.bpf") / "tulle.bpf.o").read_bytes()
         self._object = self._lib.pointer("bpf_object__open_mem", self.data, len(self.data), None)
         self.copied_maps: list[str] = []
-        """The running maps that ``load`` could not share, because they have another layout."""
+        """The names of the running maps that ``load`` could not share, because they have another shape."""
         if not btf.is_in_kernel():
             btf.adapt_packet_functions(self._object)
 
@@ -66,17 +68,21 @@ class BpfObject:
         self._lib.free("bpf_object__close", self._object)
 
     def leave_out(self, names: Iterable[str]) -> None:
-        """Do not load these programs: the kernel would refuse the whole object for a helper that it lacks."""
+        """Do not load these programs.
+
+        The kernel refuses the whole object if a program needs a missing helper.
+        """
         for name in names:
             self._lib.call("bpf_program__set_autoload", self._program(name), False)
 
     def load(self, found: Mapping[str, FoundMap]) -> None:
-        """Load the programs. They use the found maps if the layout is equal, and copies of them otherwise.
+        """Load the programs. ``found`` has the running maps by name: each is shared if its shape is the same,
+        and copied otherwise.
 
         Raises BpfUnavailable with the kernel's message.
         """
         for name, old in found.items():
-            with contextlib.suppress(OSError):  # only another version has this map
+            with contextlib.suppress(OSError):  # this version has no map with that name
                 pointer = self._map(name)
                 if self._shape(pointer) == old.shape:
                     self._lib.call("bpf_map__reuse_fd", pointer, old.fd)
@@ -98,7 +104,7 @@ class BpfObject:
         return self._lib.call("bpf_program__fd", self._program(name))
 
     def run(self, name: str) -> int:
-        """What a program returns for a frame of zeros."""
+        """Run a program once on a test frame of zeros, and return its result."""
         frame = bytes(64)
         run = TestRun(sz=ctypes.sizeof(TestRun), data_in=frame, data_size_in=len(frame))
         self._lib.call("bpf_prog_test_run_opts", self.program(name), ctypes.byref(run))
@@ -150,6 +156,7 @@ def maps_of_programs(programs: Iterable[int]) -> Iterator[dict[str, FoundMap]]:
 
 
 def _find_maps(program: int, found: dict[str, FoundMap]) -> None:
+    """Add the maps of the program with this id to ``found``, except those whose names are already there."""
     library = libbpf()
     try:
         fd = library.call("bpf_prog_get_fd_by_id", program)
@@ -169,10 +176,10 @@ def _find_maps(program: int, found: dict[str, FoundMap]) -> None:
         if name in found:
             os.close(map_fd)
             continue
-        found[name] = FoundMap(map_fd, _described(description))
+        found[name] = FoundMap(map_fd, _shape_of(description))
 
 
-def _described(info: MapInfo) -> MapShape:
+def _shape_of(info: MapInfo) -> MapShape:
     return MapShape(info.type, info.key_size, info.value_size, info.max_entries, info.map_flags)
 
 
@@ -182,7 +189,10 @@ def _read_info(fd: int, info: ctypes.Structure) -> None:
 
 
 def _copy(old: FoundMap, target: RawMap, new: MapShape) -> None:
-    """Copy the entries to a new map, unless the keys are different or the type is not copied."""
+    """Copy the entries to a new map with the shape ``new``. Values are cut or padded with zeros to fit.
+
+    Nothing is copied if the key size has changed, or if a type is in ``_NOT_COPIED``.
+    """
     if old.shape.key_size != new.key_size or {old.shape.kind, new.kind} & _NOT_COPIED:
         return
     for key, value in RawMap(old.fd).raw_items(old.shape.key_size, old.shape.value_size):

@@ -13,11 +13,15 @@ from typing import Any
 from tulle.host.bpf.libbpf import libbpf
 
 _BATCH, _BATCH_BYTES = 4096, 1 << 20
-"""Limits for one batch lookup. Clearing a buffer for 4096 of the largest values would take 20 ms."""
+"""The limits of one batch lookup, in entries and in bytes of values. Without the byte limit, clearing the
+buffer for 4096 of the largest values would take 20 ms.
+"""
 _PER_CPU_ALIGNMENT = 8
 _RETRIES = 100
 _RETRY_PAUSE = 0.0003
-"""Seconds. Some kernels allocate only at their next timer tick, up to 10 ms later."""
+"""Seconds between writes after ENOMEM. Some kernels allocate only at the next timer tick, up to
+10 ms later.
+"""
 
 
 @dataclass(frozen=True)
@@ -62,10 +66,10 @@ class RawMap:
         self._lib = libbpf()
 
     def set_raw(self, key: bytes | None, value: bytes) -> None:
-        """Write one value. Queues have no keys.
+        """Write one value. ``key`` is None for a queue, which has no keys.
 
-        After many quick writes, maps that allocate on demand fail with ENOMEM until the kernel has allocated
-        more memory, so the write is repeated.
+        After many quick writes, a map that allocates on demand fails with ENOMEM until the kernel has
+        allocated more memory. So the write is retried after that error.
         """
         for attempt in range(_RETRIES):
             try:
@@ -87,7 +91,10 @@ class RawMap:
         return buffer.raw
 
     def raw_items(self, key_size: int, value_size: int) -> Iterator[tuple[bytes, bytes]]:
-        """All entries, thousands per system call. The map may change meanwhile."""
+        """All entries, thousands per system call.
+
+        This is not a snapshot: the map may change while it is read.
+        """
         for count, keys, values in self._batches(key_size, value_size):
             yield from zip(_split(keys, key_size, count), _split(values, value_size, count), strict=True)
 
@@ -98,14 +105,14 @@ class RawMap:
         values = ctypes.create_string_buffer(value_size * batch)
         cursor = ctypes.create_string_buffer(max(key_size, 8))
         start: ctypes.Array[ctypes.c_char] | None = None
-        last = False
-        while not last:
+        is_last = False
+        while not is_last:
             count = ctypes.c_uint32(batch)
             arguments = (start, cursor, keys, values, ctypes.byref(count), None)
             try:
                 self._lib.call("bpf_map_lookup_batch", self.fd, *arguments)
             except FileNotFoundError:  # the end of the map
-                last = True
+                is_last = True
             start = cursor
             yield count.value, keys.raw, values.raw
 
@@ -128,7 +135,7 @@ class Map[K, V](RawMap):
         return None if raw is None else self.layout.value.unpack(raw)
 
     def set(self, key: K, value: V) -> None:
-        """Write one value. In hash maps the kernel replaces it in one step, in arrays byte by byte."""
+        """Write one value. In hash maps the kernel replaces it atomically, in arrays byte by byte."""
         self.set_raw(self.layout.key.pack(key), self.layout.value.pack(value))
 
     def delete(self, key: K) -> bool:
@@ -149,15 +156,18 @@ class Map[K, V](RawMap):
         return sum(count for count, _, _ in self._batches(self.layout.key.size, self.layout.value.size))
 
     def used_items(self) -> Iterator[tuple[K, V]]:
-        """The entries of an array that are not zero, which are few of thousands."""
+        """The entries whose values are not all zeros. An array has thousands of entries, but few are used."""
         unused = bytes(self.layout.value.size)
         for key, value in self.raw_items(self.layout.key.size, self.layout.value.size):
             if value != unused:
                 yield self.layout.key.unpack(key), self.layout.value.unpack(value)
 
     def keys(self) -> Iterator[K]:
-        """All keys, each with a system call: kernels before 5.16 have no batch lookup for LPM tries
-        (``map_lookup_batch`` in kernel/bpf/lpm_trie.c)."""
+        """All keys, with one system call for each.
+
+        Use this instead of ``items`` for LPM tries, which have no batch lookup before Linux 5.16
+        (``map_lookup_batch`` in kernel/bpf/lpm_trie.c).
+        """
         key, size = None, self.layout.key.size
         while True:
             following = ctypes.create_string_buffer(size)
@@ -174,7 +184,7 @@ class PerCpuMap[K, V](Map[K, V]):
 
     def per_cpu(self, key: K) -> list[V]:
         size = self.layout.value.size
-        stride = -(-size // _PER_CPU_ALIGNMENT) * _PER_CPU_ALIGNMENT
+        stride = -(-size // _PER_CPU_ALIGNMENT) * _PER_CPU_ALIGNMENT  # the size, rounded up
         cpus = self._lib.call("libbpf_num_possible_cpus")
         raw = self.get_raw(self.layout.key.pack(key), stride * cpus) or b""
         return [self.layout.value.unpack(raw[at : at + size]) for at in range(0, len(raw), stride)]

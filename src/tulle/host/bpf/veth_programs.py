@@ -1,8 +1,10 @@
 """Attaches tulle's programs to a host-side veth, by default as tc filters.
 
-Filters need the qdisc ``clsact``, which excludes the qdisc ``ingress``. If another tool needs that qdisc,
-``move_to_tcx`` attaches the programs with TCX (Linux 6.6) instead, which needs no qdisc. The veth then keeps
-TCX. All functions block, and raise OSError.
+Filters need the qdisc ``clsact``, and a device cannot have both that and the qdisc ``ingress``. If another
+tool needs ``ingress``, ``move_to_tcx`` attaches the programs with TCX (Linux 6.6) instead, which needs no
+qdisc. From then on, ``attach`` also uses TCX for that veth.
+
+``veth`` is an interface index. All functions block, and raise OSError.
 """
 
 from contextlib import suppress
@@ -25,22 +27,22 @@ def attached(veth: int, direction: Direction) -> int | None:
 
 
 def attach(veth: int, direction: Direction, program: int) -> None:
-    """Attach the program with this descriptor. It replaces an earlier program without a gap."""
-    earlier = in_tcx(veth, direction)
-    if not earlier:
+    """Attach the program with this descriptor. The old program runs until the new one is attached."""
+    tcx_ids = in_tcx(veth, direction)
+    if not tcx_ids:
         filters.attach(veth, direction, program)
         return
-    current = hook_order.id_of(program)
-    if current not in earlier:
+    new_id = hook_order.id_of(program)
+    if new_id not in tcx_ids:
         hook_order.attach_last(veth, direction, program)
-    for outdated in set(earlier) - {current}:
+    for outdated in set(tcx_ids) - {new_id}:
         hook_order.detach(veth, direction, outdated)
 
 
 def move_to_tcx(veth: int, programs: dict[Direction, int]) -> None:
-    """Attach the programs with these descriptors with TCX, and remove the qdisc of the filters."""
+    """Attach the programs with these descriptors with TCX, and remove ``clsact`` with its filters."""
     if all(in_tcx(veth, direction) for direction in programs):
-        return  # the qdisc may belong to another tool by now
+        return  # already moved: leave the qdisc alone, which may belong to another tool by now
     for direction, program in programs.items():
         with suppress(FileExistsError):
             hook_order.attach_last(veth, direction, program)
