@@ -1,6 +1,7 @@
 """Schedules reconciliation: all work that compares the desired with the actual state, and corrects it.
 
-Events only say that a check is due. So lost, late and repeated events do no harm.
+An event never carries the change itself. It only requests a ``Check``, whose work then reads the current
+state. So lost, late and repeated events do no harm.
 """
 
 import asyncio
@@ -15,30 +16,33 @@ from tulle.problems import Code
 log = logging.getLogger(__name__)
 
 RETRY_DELAY = 2.0
-"""Seconds until what has failed or is unfinished is checked again."""
+"""Seconds until failed or unfinished work is tried again."""
 REPORT_DELAY = 30.0
-"""Seconds for which a check fails before it is a problem in ``status``."""
+"""Seconds for which a check must keep failing before ``status`` reports it."""
 _LONG_PAUSE = 2.0
-"""Pauses of at least so many seconds are rounded down to a whole second of the clock."""
+"""A pause of at least this many seconds ends at a whole second of the clock; see ``Check._wait``."""
 
 Work = Callable[[], Awaitable[float | None] | float | None]
-"""May return the seconds until it is to be called again."""
+"""The function that a check calls. It returns the seconds until its next call, or None if it is done."""
 
 
 class Check:
-    """A reconcile loop with debouncing and backoff. It calls ``work`` after requests, ``every`` so many
-    seconds, when it asks for that, and after errors.
+    """A reconcile loop with debouncing and backoff. While ``run`` runs, it calls ``work``:
 
-    All requests during a call cause one more call. A requested call waits ``debounce`` seconds for further
-    changes, and comes at least ``pace`` seconds after the last one. After errors, the pause doubles from
-    ``RETRY_DELAY`` up to ``longest``.
+    - after a ``request``. It first waits ``debounce`` seconds for further changes, and until ``pace`` seconds
+      have passed since the last call. All requests that arrive during a call together cause one more call.
+    - every ``every`` seconds, if that is set.
+    - after the delay that ``work`` has returned.
+    - after an error. The pause begins at ``RETRY_DELAY``, and doubles up to ``longest`` seconds.
 
     ``what`` names the check in the log. A repeated error is logged once, and reported in ``status`` after
-    ``REPORT_DELAY``. ``expected`` errors are only logged at debug level.
+    ``REPORT_DELAY``. Errors of the ``expected`` types are retried too, but only logged at debug level.
     """
 
     phase = 0.0
-    """Shifts the whole seconds at which long pauses end, so daemons on one clock do not wake together."""
+    """The fraction of a second at which long pauses end. Each daemon sets its own, so that several daemons on
+    one machine do not wake together.
+    """
 
     def __init__(
         self,
@@ -62,19 +66,22 @@ class Check:
         self._waiters: list[asyncio.Future[bool]] = []
         """The callers of ``catch_up``. Each waits for a call of ``work`` that begins after its request."""
         self.was_requested = False
-        """Whether a request has caused the present call, and not only a timer."""
+        """Whether a request has caused the current call of ``work``, and not only a timer."""
         self.error = ""
         """Why the last call failed; "" if it succeeded."""
         self._failing_since: float | None = None
 
     def request(self, *_cause: object) -> None:
-        """Something may have changed."""
+        """Request a call of ``work``. The arguments are ignored, so that this can be any event's callback."""
         self._requested = True
         self._due.set()
 
     async def catch_up(self) -> bool:
-        """Request a call without debounce, and wait for its end, so that a response is not ahead of the
-        kernel. Returns whether it succeeded; False outside of ``run``. Errors are logged and retried.
+        """Request a call of ``work`` without debouncing, and wait for its end. An API handler uses this to
+        respond only when the kernel has the change.
+
+        Returns whether the call succeeded; False if ``run`` is not running. Errors are logged and retried,
+        not raised.
         """
         if not self._is_running:
             return False
@@ -84,6 +91,7 @@ class Check:
         return await asyncio.shield(self._waiters[-1])
 
     async def run(self, immediately: bool = True) -> None:
+        """Run the loop until it is cancelled. ``immediately``: begin with a call instead of a wait."""
         self._is_running = True
         try:
             if immediately:
@@ -96,7 +104,7 @@ class Check:
             self._wake(len(self._waiters), succeeded=False)
 
     async def finish(self) -> None:
-        """Check now, and again until that has succeeded and nothing more is due."""
+        """Call ``work`` now, and again until it has succeeded and no further call is due."""
         try:
             await self._repeat()
         finally:
@@ -108,7 +116,7 @@ class Check:
         while True:
             self.was_requested, self._requested = self._requested, False
             self._due.clear()
-            served = len(self._waiters)  # those who come during the call wait for the next one
+            served = len(self._waiters)  # waiters that arrive during this call wait for the next call
             try:
                 result = self._work()
                 pause = await result if isinstance(result, Awaitable) else result
@@ -128,12 +136,17 @@ class Check:
             await self._wait(pause)
 
     def _wake(self, count: int, succeeded: bool) -> None:
+        """Give the result of a call to the first ``count`` callers of ``catch_up``."""
         for waiting in self._waiters[:count]:
             waiting.set_result(succeeded)
         del self._waiters[:count]
 
     async def _wait(self, seconds: float | None) -> None:
-        """Long pauses end a little earlier, at a whole second: waking up costs more than most checks."""
+        """Wait for a request, but at most ``seconds`` (None: no limit). After a request, also debounce.
+
+        A long pause ends a little early, at a whole second, so that many checks share one wake-up of the
+        process. Waking up costs more than most checks.
+        """
         loop = asyncio.get_running_loop()
         now, timer = loop.time(), None
         if seconds is not None and seconds >= _LONG_PAUSE:
@@ -149,7 +162,7 @@ class Check:
             await self._debounce_for(max(self._debounce, now + self._pace - loop.time()))
 
     async def _debounce_for(self, seconds: float) -> None:
-        """Like ``asyncio.sleep``, but ``catch_up`` ends it."""
+        """Like ``asyncio.sleep``, but ``catch_up`` ends the sleep early."""
         if seconds <= 0:
             await asyncio.sleep(0)
             return
@@ -161,6 +174,7 @@ class Check:
             timer.cancel()
 
     def _report(self, error: Exception) -> None:
+        """Show an unexpected error in ``status``, once the check has been failing for ``REPORT_DELAY``."""
         now = asyncio.get_running_loop().time()
         if isinstance(error, self._expected):
             self._failing_since = None

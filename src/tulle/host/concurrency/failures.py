@@ -1,8 +1,10 @@
-"""The list of background work that has failed where no caller gets the error. Each failure is logged, and
-stays in ``tulle status`` until the work succeeds.
+"""The list of failed background work, whose errors no caller receives. Each failure is logged, and stays in
+``tulle status`` until the work succeeds.
 
-Like the log, the list belongs to the process, and threads may write to it. Code that reconciles desired and
-actual state does not need the list: it returns its current problems to ``status`` directly.
+A job calls ``report`` when it fails, and ``resolved`` with the same key when it succeeds. ``status`` reads
+``problems``. Like the log, the list is global in the process, and threads may write to it. Code that
+reconciles desired and actual state does not need the list: it returns its current problems to ``status``
+directly.
 """
 
 import logging
@@ -14,13 +16,13 @@ log = logging.getLogger(__name__)
 
 _MAX_SHOWN = 5
 _failures: dict[tuple[str, Hashable], tuple[Problem, str]] = {}
-"""The problem and its cause, by container and work."""
+"""Each failure's problem and the text of its cause, by ``of`` and ``work`` of ``report``."""
 
 
 def report(work: Hashable, code: Code, effect: str, cause: object, remedy: str = "", *, of: str = "") -> None:
-    """Record that ``work``, any key that identifies the job, has failed. ``status`` shows "effect: cause".
+    """Record that a job has failed. ``work`` is any key that identifies it. ``status`` shows "effect: cause".
 
-    ``of``: the ID or host-side veth of the container that it was for.
+    ``of``: the ID or host-side veth of the container that the job was for; "" if it was not for a container.
     """
     problem = Problem(code, f"{effect}: {cause}", remedy)
     if _failures.get((of, work)) != (problem, str(cause)):
@@ -34,7 +36,7 @@ def resolved(work: Hashable, *, of: str = "") -> None:
 
 
 def forget(container: str) -> None:
-    """The container with this ID or host-side veth was disconnected."""
+    """Remove all failures of a disconnected container, given its ID or host-side veth."""
     for key in list(_failures):
         if container and key[0] == container:
             _failures.pop(key, None)
@@ -48,9 +50,11 @@ def clear() -> None:
 def problems(
     known: Sequence[Problem] = (), exists: Callable[[str], bool] = lambda container: True
 ) -> list[Problem]:
-    """The current failures, except those whose cause is in a ``known`` problem.
+    """The current failures, for ``status``. A failure is left out if a ``known`` problem already has its
+    cause.
 
-    ``exists``: whether a container is still connected; work for it may fail after ``forget``.
+    It is also left out if its container is no longer connected, which ``exists`` tells. That is needed
+    because a job that was still running may report a failure after ``forget``.
     """
     new = (
         problem

@@ -7,7 +7,7 @@ from contextlib import asynccontextmanager
 
 
 class KeyedLock:
-    """Each lock exists only while it is used."""
+    """Use it as ``async with locks.of(key)``. A key's lock exists only while a task holds or awaits it."""
 
     def __init__(self) -> None:
         self._locks: dict[str, asyncio.Lock] = {}

@@ -11,8 +11,8 @@ MAX_PAUSE = 60.0
 
 
 class Rechecks:
-    """Starts a ``Check`` for each distinct call that is requested, and drops it when it has succeeded and
-    nothing more is due.
+    """Runs one ``Check`` for each distinct pair of function and arguments that is passed to ``request``. A
+    check is removed when its work has succeeded and no further call is due.
 
     ``what`` names the checks in the log and in ``status``. ``expected``: errors that are retried without
     being reported.
@@ -28,8 +28,8 @@ class Rechecks:
     def request[*About](self, work: Callable[[*About], Awaitable[float | None]], *about: *About) -> None:
         """Call ``work(*about)`` in the background, and retry it with backoff after errors.
 
-        ``work`` returns the seconds until its next call, or None when it is done. Equal requests share one
-        loop: those that arrive during a call cause one more call.
+        ``work`` returns the seconds until its next call, or None when it is done. Requests with the same
+        function and arguments share one loop. All that arrive during a call together cause one more call.
         """
         if (work, about) in self._checks:
             self._checks[work, about].request()
@@ -40,12 +40,12 @@ class Rechecks:
             self._tasks.spawn(self._finish((work, about)))
 
     def cancel(self) -> None:
-        """Cancel all checks, and begin no more."""
+        """Cancel all checks, and start no new ones."""
         self._stopped = True
         self._tasks.cancel()
 
     async def stop(self) -> None:
-        """``cancel``, and wait for their end."""
+        """Like ``cancel``, but also wait until the checks have ended."""
         self.cancel()
         await self._tasks.finish()
 

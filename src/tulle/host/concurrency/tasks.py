@@ -1,4 +1,4 @@
-"""Groups of asyncio tasks."""
+"""Runs asyncio tasks in the background, and logs the errors that no caller awaits."""
 
 import asyncio
 import logging
@@ -11,7 +11,10 @@ log = logging.getLogger(__name__)
 
 
 class Tasks:
-    """Tasks of one owner, which end together. An error in one of them is logged and affects no other."""
+    """The background tasks of one owner, which can await or cancel them together.
+
+    Unlike in ``asyncio.TaskGroup``, an error in one task is only logged, and does not affect the others.
+    """
 
     def __init__(self) -> None:
         self._running: set[asyncio.Task[None]] = set()
@@ -51,9 +54,10 @@ def log_failure(task: asyncio.Future[Any]) -> None:
 
 
 async def uncancelled[Result](work: Coroutine[Any, Any, Result]) -> Result:
-    """Await ``work``. If the caller is cancelled, it continues only after the end of ``work``.
+    """Await ``work``, and let it finish even if the caller is cancelled. The cancellation is raised
+    afterwards.
 
-    Changes in the kernel cannot be interrupted, and can only be undone when they are complete.
+    Use this for changes in the kernel: they cannot be interrupted, and can only be undone when complete.
     """
     task = asyncio.ensure_future(work)
     try:

@@ -1,10 +1,13 @@
-"""Runs blocking calls in threads, and always returns an outcome, even while this host lacks memory or
-threads.
+"""Runs blocking calls in threads. The caller always gets a result or an error, even while this host lacks
+memory or threads.
 
-Python's own pools can lose a call then: the thread ends, or cannot tell the event loop, and the caller waits
-forever (``_worker`` and ``Future._invoke_callbacks`` in Python 3.14's ``concurrent.futures`` only log such
-errors). Here, only the thread holds the ``_Call``, and the event loop has a weak reference to it. If that
-reference is dead and no outcome has arrived, the call was lost, and fails with ENOMEM.
+In such a shortage, Python's own thread pools can lose a call: the thread ends, or cannot notify the event
+loop, and the caller waits forever (``_worker`` and ``Future._invoke_callbacks`` in Python 3.14's
+``concurrent.futures`` only log such errors).
+
+This module detects lost calls. Only the queue or the thread has a strong reference to a ``_Call``. The event
+loop has a weak reference (``_PendingResult``), which it checks every second. If that reference is dead and no
+outcome has arrived, the call was lost, and fails with ENOMEM.
 """
 
 import asyncio
@@ -18,7 +21,7 @@ from collections.abc import Callable
 from typing import Any
 
 Outcome = tuple[Any, BaseException | None]
-"""The result of a call, or its error."""
+"""``(result, None)`` if a call has returned, and ``(None, error)`` if it has raised."""
 
 _CHECK_INTERVAL = 1.0
 """Seconds between two checks whether a call still exists."""
@@ -27,7 +30,7 @@ _PAUSE = 0.05
 
 
 class _Call[Result]:
-    """A blocking call, and who gets its outcome."""
+    """A blocking function, and the callback that passes its outcome to the event loop."""
 
     __slots__ = ("__weakref__", "_deliver", "_work")
 
@@ -40,7 +43,8 @@ class _Call[Result]:
             outcome: Outcome = (self._work(), None)
         except BaseException as error:
             if error.__traceback__ is not None:
-                error.__traceback__ = error.__traceback__.tb_next  # this frame would keep ``self``
+                # Drop this frame from the traceback, where it would keep the ``_Call`` alive.
+                error.__traceback__ = error.__traceback__.tb_next
             outcome = (None, error)
         while True:
             try:
@@ -54,13 +58,16 @@ class Workers:
     """A pool of threads that take blocking calls from one queue, in their order."""
 
     def __init__(self, count: int) -> None:
-        """Start all threads now, because later this host may start no more. Raises OSError."""
+        """Start all threads now, because a shortage may make that impossible later. Raises OSError."""
         self._calls: queue.SimpleQueue[_Call[Any] | None] = queue.SimpleQueue()
         self._ended: queue.SimpleQueue[None] = queue.SimpleQueue()  # gets an item from each thread that ends
         self._thread_count = 0
         self._taken = self._taken_before = 0
-        """The number of calls that threads have taken: now, and at the last ``works``."""
+        """The number of calls that the threads have taken: until now, and until the last
+        call of ``works``.
+        """
         self._probe: asyncio.Future[int] | None = None
+        """An empty call that ``works`` has queued. It finishes as soon as a thread is free."""
         try:
             for _ in range(count):
                 _start(self._serve)
@@ -73,16 +80,16 @@ class Workers:
         return _PendingResult(work, self._calls.put).future
 
     def works(self) -> bool:
-        """Whether the pool makes progress: since the last check, a thread was free or took a call.
+        """Whether the pool makes progress: since ``works`` was last called, a thread was free or took a call.
 
         All threads may be blocked for a while, for example by DNS lookups, without the pool being stuck.
         """
-        free = self._probe is None or self._probe.done()
-        progress, self._taken_before = free or self._taken != self._taken_before, self._taken
-        if free:
-            # A call that does nothing: it finishes as soon as a thread is free.
-            self._probe = self.run(int)
-        return progress
+        was_free = self._probe is None or self._probe.done()
+        took_call = self._taken != self._taken_before
+        self._taken_before = self._taken
+        if was_free:
+            self._probe = self.run(int)  # ``int()`` serves as a function that does nothing
+        return was_free or took_call
 
     def close(self) -> None:
         """Finish all calls, and end the threads."""
@@ -93,7 +100,11 @@ class Workers:
             self._thread_count -= 1
 
     def _serve(self) -> None:
-        """Run calls until there is a None. Nothing else ends this; a call that fails here counts as lost."""
+        """The loop of each thread: run calls until the queue yields None.
+
+        No error ends the loop. If ``_Call.run`` itself fails, the call is dropped, and its ``_PendingResult``
+        reports it as lost.
+        """
         failed = False
         while True:
             try:
@@ -108,6 +119,7 @@ class Workers:
         self._ended.put(None)
 
     def _run_next(self) -> bool:
+        """Wait for the next call and run it. Returns False if the thread should end instead."""
         call = self._calls.get()
         if call is None:
             return False
@@ -124,7 +136,7 @@ def run_in_new_thread[Result](work: Callable[[], Result]) -> asyncio.Future[Resu
 def close_in_background(descriptor: int) -> None:
     """Close a packet socket or a TUN device without waiting for the kernel's RCU grace period, which takes
     10 to 30 ms (``packet_release`` in Linux's net/packet/af_packet.c)."""
-    if descriptor < 0:  # of a socket that is closed already
+    if descriptor < 0:  # ``detach`` returns -1 for a socket that is closed already
         return
     try:
         _start(lambda: os.close(descriptor))
@@ -133,7 +145,9 @@ def close_in_background(descriptor: int) -> None:
 
 
 class _PendingResult[Result]:
-    """Waits in the event loop for the outcome of a call."""
+    """The event loop's side of a call: completes ``future`` with the outcome, or with ENOMEM if
+    it is lost.
+    """
 
     __slots__ = ("_loop", "_timer", "_weak_call", "future")
 
@@ -165,16 +179,21 @@ class _PendingResult[Result]:
             self.future.set_exception(error)
 
     def _check(self, was_lost: bool) -> None:
+        """Fail the future if the call is lost, or else schedule the next check.
+
+        ``was_lost``: the ``_Call`` was already gone at the previous check. A call that has just finished is
+        gone too, but its outcome arrives within one interval.
+        """
         if self.future.done():
             return
-        if was_lost:  # for a whole interval, in which an outcome would have arrived
+        if was_lost:
             self._complete(None, OSError(errno.ENOMEM, os.strerror(errno.ENOMEM)))
         else:
             self._timer = self._loop.call_later(_CHECK_INTERVAL, self._check, self._weak_call() is None)
 
 
 def _start(run: Callable[[], None]) -> None:
-    """Start a thread. ``threading.Thread`` would wait forever for one that dies immediately."""
+    """Start a thread. ``threading.Thread.start`` would wait forever if the new thread dies immediately."""
     try:
         start_new_thread(run, ())
     except RuntimeError as error:

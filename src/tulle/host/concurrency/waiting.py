@@ -30,7 +30,7 @@ async def wait_until(look: Callable[[], object], seconds: float, pause: float) -
 
 
 async def within[T](seconds: float, work: Awaitable[T], message: str) -> T:
-    """The result of ``work``. A timeout is a temporary UserError with this ``message``."""
+    """Await ``work`` for at most ``seconds``. After that, raise a UserError (503) with this ``message``."""
     try:
         async with asyncio.timeout(seconds):
             return await work
@@ -40,9 +40,11 @@ async def within[T](seconds: float, work: Awaitable[T], message: str) -> T:
 
 @asynccontextmanager
 async def take_turn(lock: asyncio.Lock, seconds: float) -> AsyncIterator[None]:
-    """Hold a lock for at most ``seconds``. Work that takes longer continues without it."""
+    """Hold a lock during the block, but at most ``seconds``. A slower block continues without the lock."""
     await lock.acquire()
     with ExitStack() as turn:
+        # The timer or the end of the block closes ``turn``. Only the first of them releases the lock.
         turn.callback(lock.release)
-        turn.callback(asyncio.get_running_loop().call_later(seconds, turn.close).cancel)
+        timer = asyncio.get_running_loop().call_later(seconds, turn.close)
+        turn.callback(timer.cancel)
         yield
