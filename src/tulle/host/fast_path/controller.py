@@ -1,12 +1,14 @@
-"""Turns the fast path on and off for each neighbour. That is only safe if the host's configuration does not
-need the tunnel packets in the IP stack.
+"""Turns the fast path on and off for each neighbour. The fast path is only safe if nothing in the host's
+configuration, such as an IPsec policy, must see the tunnel packets in the IP stack.
 
-A *survey* finds each neighbour's uplink and attaches the programs there, or finds why the fast path is unsafe
-for that neighbour. It runs in a thread. Only the event loop writes the result to the map, so a slow survey
-cannot allow a neighbour that has gone meanwhile.
+A *survey* runs every few seconds, and after changes. For each neighbour, it either finds the uplink and
+attaches the programs there, or finds a reason why the fast path is unsafe. The survey runs in a thread, but
+only the event loop writes its result to the map. So a slow survey cannot allow a neighbour that has gone
+meanwhile.
 
-The kernel counts changes of the IPsec policies in ``IPSEC_CHANGES``. It keeps the fast path off until the
-daemon has finished a new survey, and has copied that count to ``IPSEC_SURVEYED``.
+A new IPsec policy must apply before the next survey. So an eBPF program counts the policy changes in
+``IPSEC_CHANGES``, and the fast path is off while ``IPSEC_SURVEYED`` differs. The daemon copies the count
+there after each survey.
 """
 
 import asyncio
@@ -37,8 +39,10 @@ from tulle.host.netlink.notifications import Notifications
 from tulle.host.netlink.requests import Rtnl
 
 CHECK_INTERVAL = 4.0
-"""Seconds. The kernel does not announce TCX programs, and it follows routes without the daemon."""
-_PACE = 1.0
+"""Seconds between surveys. They are periodic, because the kernel sends no notification when another tool
+attaches a TCX program. The eBPF programs follow route changes without the daemon.
+"""
+_PACE = 1.0  # minimum seconds between two surveys
 _DEFAULT_SOURCE_PORTS = "32768 60999"
 _NOT_CHECKED = "not checked yet"
 _PROGRAMS = (*tcx.PROGRAMS.values(), ipsec.PROGRAM)
@@ -53,13 +57,17 @@ def unusable_programs() -> tuple[str, ...]:
 
 
 def _kernel_obstacle() -> str:
+    """Why this kernel cannot have the fast path; "" if it can."""
     if not tcx.is_available():
         return "it needs Linux 6.6"
     return "" if ipsec.is_in_kernel() else "it needs a kernel with CONFIG_XFRM"
 
 
 class FastPath:
-    """Keeps the map of allowed neighbours and the uplinks' programs current. They stay after ``close``."""
+    """Keeps the map of allowed neighbours and the uplinks' programs up to date. Both stay after ``close``.
+
+    The owner calls ``start`` once, and ``use`` whenever the forwarding tables change.
+    """
 
     def __init__(
         self,
@@ -70,8 +78,10 @@ class FastPath:
         invalidate: Callable[[], None],
         undo: ExitStack,
     ) -> None:
-        """``source_ports``: the VXLAN device's own range, if it has one. ``invalidate`` makes the kernel
-        forget what it has cached. ``undo`` closes this object."""
+        """``bridge``: the name of tulle's bridge. ``port``: the UDP port of the tunnels. ``source_ports``:
+        the VXLAN device's own range of source ports, if it has one. ``invalidate`` makes the eBPF programs
+        forget their cached decisions. The callbacks that close this object are added to ``undo``.
+        """
         self._source_ports = source_ports
         self._bridge, self._port, self._invalidate = bridge, port, invalidate
         self._settings = programs.map(SETTINGS)
@@ -90,7 +100,7 @@ class FastPath:
         self._tables = Tables()
         self._neighbours: dict[str, Hop] = {}  # the VXLAN hops in ``_tables``, by remote address
         self._stand_ins: dict[str, str] = {}
-        """The map's keys are IPv4 addresses, so each IPv6 address has an IPv4 stand-in."""
+        """The map's keys are IPv4 addresses. This has the placeholder for each neighbour's IPv6 address."""
         self._survey: Survey = {}
         """The survey that the map ``_allowed`` reflects."""
         self._ipsec_watch: Notifications | None = None
@@ -125,29 +135,36 @@ class FastPath:
                 os.close(self._programs.popitem()[1])
 
     def use(self, tables: Tables) -> None:
-        """Follow the forwarding tables. Former neighbours lose the fast path immediately."""
+        """Follow new forwarding tables.
+
+        A host that is no longer a neighbour loses the fast path immediately.
+        """
         self._tables = tables
         hops = (*tables.direct.values(), *tables.routes.values())
-        former, self._stand_ins = self._stand_ins, stand_ins(tables)
+        old_stand_ins, self._stand_ins = self._stand_ins, stand_ins(tables)
         # A neighbour on IPv6 (":") is left out until it has a stand-in.
         neighbours = {
             hop.remote_ip: hop
             for hop in hops
             if hop.transport is TransportKind.VXLAN and ":" not in self._map_key(hop.remote_ip)
         }
-        if neighbours != self._neighbours or former != self._stand_ins:
+        if neighbours != self._neighbours or old_stand_ins != self._stand_ins:
             self._neighbours = neighbours
-            rekeyed = {address for address, _ in former.items() ^ self._stand_ins.items()}  # another stand-in
+            # A neighbour whose stand-in has changed must wait for the next survey.
+            rekeyed = {address for address, _ in old_stand_ins.items() ^ self._stand_ins.items()}
             self._write_allowed({ip: found for ip, found in self._survey.items() if ip not in rekeyed})
             self._check.request()
 
     def obstacle(self, peer: ShortId) -> str | None:
-        """Why packets for this peer do not take the fast path; "" if they do, None if it has no tunnel."""
+        """Why packets for this peer do not take the fast path, for ``status``.
+
+        Returns "" if they take it, and None if the route to the peer is not a VXLAN tunnel.
+        """
         hop = self._tables.routes.get(peer)
         if hop is None or hop.transport is not TransportKind.VXLAN:
             return None
         uplink = self._why_off or self._survey.get(hop.remote_ip, _NOT_CHECKED)
-        if isinstance(uplink, str):
+        if isinstance(uplink, str):  # a reason instead of an uplink
             return uplink
         if self._ipsec_counts.get(IPSEC_CHANGES) != self._ipsec_counts.get(IPSEC_SURVEYED):
             return _NOT_CHECKED
@@ -158,7 +175,8 @@ class FastPath:
 
     async def reconcile(self) -> None:
         """Survey the host, and apply the result."""
-        ipsec_changes = self._ipsec_counts.get(IPSEC_CHANGES) or 0  # first: the survey may miss later ones
+        # Read the count before the survey, which may miss a policy that changes while it runs.
+        ipsec_changes = self._ipsec_counts.get(IPSEC_CHANGES) or 0
         self._write_allowed(await asyncio.to_thread(self._survey_host, self._neighbours))
         self._ipsec_counts.set(IPSEC_SURVEYED, ipsec_changes)
 
@@ -166,11 +184,16 @@ class FastPath:
         return self._stand_ins.get(address, address)
 
     def _write_allowed(self, survey: Survey) -> None:
-        """Allow exactly the current neighbours for which the survey has an uplink. Raises OSError."""
+        """Update the map, so that it has exactly the current neighbours for which the survey has found an
+        uplink.
+
+        Raises OSError.
+        """
         survey = {address: found for address, found in survey.items() if address in self._neighbours}
         if survey == self._survey:
             return
-        self._survey = dict.fromkeys(self._survey.keys() | survey.keys(), _NOT_CHECKED)  # if a write fails
+        # This value remains if a write fails, so that the next survey differs from it and is written.
+        self._survey = dict.fromkeys(self._survey.keys() | survey.keys(), _NOT_CHECKED)
         wanted = {
             self._map_key(address): Neighbour(found.index, found.link_header)
             for address, found in survey.items()
@@ -187,7 +210,7 @@ class FastPath:
         self._survey = survey
 
     def _survey_host(self, neighbours: Mapping[str, Hop]) -> Survey:
-        """Find the uplinks, and leave programs on exactly these. Blocking."""
+        """Make a survey, and detach the programs from interfaces that are no longer uplinks. Blocking."""
         with self._lock:
             if not self._programs:
                 return {}
@@ -202,11 +225,12 @@ class FastPath:
             return survey
 
     def _find_uplinks(self, neighbours: Mapping[str, Hop]) -> Survey:
+        """Find each neighbour's uplink and attach the programs there, or record why that is unsafe."""
         self._write_settings()
         protected = ipsec.protected_subnets(self._port)
         survey: dict[str, Uplink | str] = {}
         with Rtnl() as rtnl:
-            prepare = cache(lambda index: self._prepare(rtnl, index))
+            prepare = cache(lambda index: self._prepare(rtnl, index))  # once for each uplink
             for address, hop in neighbours.items():
                 try:
                     if any(ip_address(address) in subnet for subnet in protected):
@@ -224,7 +248,7 @@ class FastPath:
             self._settings.set(0, wanted)
 
     def _prepare(self, rtnl: Rtnl, index: int) -> Uplink:
-        """Attach the programs to a link. Raises Unsuitable and OSError."""
+        """Check an interface, and attach the programs to it. Raises Unsuitable and OSError."""
         uplink = uplinks.inspect(rtnl, index, self._bridge)
         self._links.add(index)
         for direction, name in tcx.PROGRAMS.items():

@@ -17,11 +17,12 @@ PROGRAM = "tulle_ipsec"
 notifications, so it acts before the daemon has read them.
 """
 
-_XFRM, _POLICY_CHANGES, _GET_POLICY = 6, 4, 0x15
+_XFRM, _POLICY_CHANGES, _GET_POLICY = 6, 4, 0x15  # netlink protocol, notification group, message type
 _POLICY = struct.Struct("=16s16s2s2s4xHBBB115xB")
-"""Of ``struct xfrm_userpolicy_info``: destination, source, destination port and its mask, family, prefix
-lengths of destination and source, protocol, direction."""
-_IN, _OUT = 0, 1
+"""The fields of ``struct xfrm_userpolicy_info`` that are needed: destination, source, destination port and
+its mask, family, prefix lengths of destination and source, protocol, direction.
+"""
+_IN, _OUT = 0, 1  # directions of a policy
 
 
 def is_in_kernel() -> bool:
@@ -45,9 +46,10 @@ def protected_subnets(port: int) -> list[IPv4Network | IPv6Network]:
 
 
 def watch(program: int, changed: Callable[[], None]) -> Notifications | None:
-    """Call ``changed`` in the running event loop after each change; None if the kernel has no IPsec.
+    """Call ``changed`` in the running event loop after each policy change. Returns the subscription, which
+    the caller must close; None if the kernel has no IPsec.
 
-    The kernel runs ``program``, the descriptor of ``PROGRAM``, during the change. Raises OSError.
+    ``program`` is the descriptor of ``PROGRAM``, which the kernel runs during each change. Raises OSError.
     """
     try:
         changes = Notifications(_XFRM, _POLICY_CHANGES, lambda _: changed(), changed)
@@ -64,8 +66,10 @@ def watch(program: int, changed: Callable[[], None]) -> Notifications | None:
 
 
 def _remote_subnet(policy: bytes, port: int) -> IPv4Network | IPv6Network | None:
-    """The remote subnet of a policy; None if it cannot match UDP packets to ``port``. The local address and
-    the source port are not compared: in doubt, a policy matches.
+    """The remote subnet of a policy; None if the policy cannot match UDP packets to ``port``.
+
+    The local address and the source port are not compared, so a policy may be reported that does not really
+    match. That only turns the fast path off.
     """
     destination, source, *ports, family, destination_bits, source_bits, protocol, direction = (
         _POLICY.unpack_from(policy)

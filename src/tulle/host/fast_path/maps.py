@@ -20,10 +20,11 @@ class Settings(NamedTuple):
 
 
 class Neighbour(NamedTuple):
-    """The index of the uplink to a neighbour, and the length of its link headers.
+    """A neighbour that may use the fast path: the index of its uplink, and the bytes before the IP header
+    there.
 
-    ``departed`` is for `status`. The eBPF program sets it once a regular tunnel packet has left the uplink
-    unencrypted and unfragmented, so that the fast path can copy its headers.
+    ``departed`` is for ``status``. The eBPF program sets it to 1 once a tunnel packet on the regular path has
+    left the uplink unencrypted and unfragmented. Only then can the fast path copy that packet's headers.
     """
 
     uplink: int
@@ -32,8 +33,10 @@ class Neighbour(NamedTuple):
 
 
 IPSEC_CHANGES, IPSEC_SURVEYED = 0, 1
-"""Keys of ``IPSEC_COUNTS``. The kernel counts changes of the IPsec policies, and the fast path is off until
-the daemon has written the same number."""
+"""The keys of ``IPSEC_COUNTS``. An eBPF program counts the changes of the IPsec policies in
+``IPSEC_CHANGES``. The fast path is off until the daemon has checked the policies, and copied that count to
+``IPSEC_SURVEYED``.
+"""
 
 IPSEC_COUNTS = Layout("ipsec_counts", number("I", int), number("I", int))
 SETTINGS = Layout("fast_settings", number("I", int), fields("IIII", Settings))

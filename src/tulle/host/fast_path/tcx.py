@@ -1,9 +1,12 @@
 """Attaches the eBPF programs of the fast path to the host's uplinks with TCX (Linux 6.6).
 
-A tc filter would need the qdisc ``clsact``. Adding that to a running device drops packets (``qdisc_graft`` in
-Linux 6.12's net/sched/sch_api.c deactivates the device), and it takes the place of the qdisc ``ingress`` that
-traffic shapers create. TCX needs no qdisc. The programs outlive the process that attached them, and are
-recognized by their names. All functions block, and raise OSError.
+TCX is used instead of tc filters, because it needs no qdisc. A filter would need the qdisc ``clsact``, which
+has two drawbacks on an uplink. Adding it to a running device drops packets (``qdisc_graft`` in Linux 6.12's
+net/sched/sch_api.c deactivates the device). And it takes the place of the qdisc ``ingress``, which traffic
+shapers create.
+
+The programs outlive the process that attached them, and are recognized by their names. ``link`` is an
+interface index. All functions block, and raise OSError.
 """
 
 import errno
@@ -27,7 +30,10 @@ def is_available() -> bool:
 
 
 def attach_last(link: int, direction: Direction, program: int) -> None:
-    """Replace the fast path's program by this one, behind all others: they must see each packet first."""
+    """Make ``program`` the last TCX program on a hook, in place of any earlier fast path program.
+
+    It must be last, so that the programs of other tools see each packet before the fast path takes it.
+    """
     if hook_order.tcx_programs(link, direction)[-1:] != [hook_order.id_of(program)]:
         _detach(link, direction)
         hook_order.attach_last(link, direction, program)

@@ -32,9 +32,10 @@ class Uplink(msgspec.Struct, frozen=True):
 
 
 def link_to(rtnl: Rtnl, hop: Hop, port: int) -> int:
-    """The index of the link through which tunnel packets leave for the UDP ``port`` of a neighbour. ``hop``
-    has its address, and the local address unless the route chooses that (``BY_ROUTE``). Raises Unsuitable and
-    OSError.
+    """The index of the interface through which tunnel packets leave for the UDP ``port`` of a neighbour.
+
+    ``hop`` has the neighbour's address and the local source address. The source is ``BY_ROUTE`` if the
+    routing table chooses it. Raises Unsuitable and OSError.
     """
     source = None if hop.local_ip == BY_ROUTE else hop.local_ip
     route = rtnl.get(netlink.find_udp_route(hop.remote_ip, port, source))
@@ -46,7 +47,10 @@ def link_to(rtnl: Rtnl, hop: Hop, port: int) -> int:
 
 
 def inspect(rtnl: Rtnl, index: int, bridge: str) -> Uplink:
-    """The link with this index as an uplink. ``bridge`` is tulle's own. Raises Unsuitable and OSError."""
+    """Check that the fast path may use the interface with this index, and describe it.
+
+    ``bridge`` is the name of tulle's own bridge, which cannot be an uplink. Raises Unsuitable and OSError.
+    """
     link = rtnl.get(netlink.get_link_by_index(index))
     if link is None:
         raise Unsuitable("there is no route to the peer")
