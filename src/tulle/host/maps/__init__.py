@@ -1,5 +1,5 @@
 """Typed access to the eBPF maps of policy, anti-spoofing, egress, connections, multicast and traffic.
 
 Each module mirrors the layouts of a header in ``host/bpf``, and must change together with it. The maps stay
-in force without the daemon, so they start with the previous daemon's content.
+in force without the daemon, so a new daemon finds the previous daemon's entries in them.
 """

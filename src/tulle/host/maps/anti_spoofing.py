@@ -1,8 +1,10 @@
-"""The eBPF maps of the addresses that each container may use (``guard.h``).
+"""The eBPF maps of the source addresses that each container may use (``guard.h``).
 
-``guards`` has the MAC address and subnet of the container at each host-side veth, and ``guarded`` the IPv4
-addresses that it may use. ``owned`` is a bitmap of all addresses that containers have on the shared network,
-on any host.
+- ``guards``: for each host-side veth, the MAC address and subnet of its container.
+- ``guarded``: the IPv4 addresses that each veth's container may use.
+- ``owned``: a bitmap of all addresses that containers have on the shared network, on any host.
+
+Veths are identified by their interface index.
 """
 
 import errno
@@ -18,8 +20,10 @@ from tulle.networks.mac_address import SHARED, NetworkNumber, mac_bytes
 
 
 class RuleState(IntEnum):
-    """Whether a container has allow rules, as in ``enum rules``. While they are ``AWAITED``, new connections
-    to it are dropped.
+    """Whether a container has allow rules, as in ``enum rules``.
+
+    ``AWAITED``: the container may have rules, but the daemon does not know them yet. Until it does, new
+    connections to the container are dropped.
     """
 
     NONE = 0
@@ -28,25 +32,27 @@ class RuleState(IntEnum):
 
 
 class Guard(NamedTuple):
-    """The allowed MAC address on a veth, and the subnet in which only listed IPv4 addresses are
-    allowed. ``rules`` is a ``RuleState``."""
+    """The restrictions of one veth: an entry of ``guards``."""
 
-    mac: bytes
-    subnet: bytes
+    mac: bytes  # the container's allowed MAC address
+    subnet: bytes  # in this subnet, it may use only the IPv4 addresses that ``guarded`` lists
     mask: bytes
-    rules: int
+    rules: int  # a ``RuleState``
 
 
 class OwnedBlock(NamedTuple):
-    """256 addresses: one bit for each that is allocated to a container on the shared network, and their
-    netmask."""
+    """The entry of ``owned`` for 256 consecutive addresses of the shared network."""
 
-    bits: bytes
-    mask: bytes
+    bits: bytes  # one bit for each address, set if it is allocated to a container
+    mask: bytes  # the netmask of these containers
 
 
 class AllowedAddress(NamedTuple):
-    """An IPv4 address that is allowed on a veth, or (``ifindex`` 0) for all containers of a network."""
+    """A key of ``guarded``: an IPv4 address that the container at a veth may use.
+
+    With ``ifindex`` 0, all containers of the network with the number ``network`` may use the address. With
+    any other index, ``network`` is 0.
+    """
 
     ifindex: int
     network: bytes
@@ -59,6 +65,8 @@ OWNED = Layout("owned", Codec[bytes](4, bytes, bytes), fields("32s4s", OwnedBloc
 
 
 class AntiSpoofingMaps:
+    """Writes the three maps. It keeps copies of some entries, so that it only writes what has changed."""
+
     def __init__(
         self, guards: Map[int, Guard], guarded: Map[AllowedAddress, int], owned: Map[bytes, OwnedBlock]
     ) -> None:
@@ -66,7 +74,7 @@ class AntiSpoofingMaps:
         self._guarded = guarded
         self._owned = owned
         self._allowed = defaultdict[int, set[AllowedAddress]](set)
-        """The content of ``guarded``, by veth; at 0, the addresses that whole networks share."""
+        """A copy of ``guarded``, by veth. The key 0 has the addresses that whole networks share."""
         for key in dict(guarded.items()):
             self._allowed[key.ifindex].add(key)
         self._rules = {ifindex: RuleState(guard.rules) for ifindex, guard in guards.items() if guard.rules}
@@ -78,26 +86,33 @@ class AntiSpoofingMaps:
         return self._rules.get(ifindex, RuleState.NONE)
 
     def set_rules(self, ifindex: int, state: RuleState) -> None:
-        """Turn the rules of a protected veth on or off. Cached flows do not notice that. Raises OSError."""
+        """Set the rule state of a veth for which ``protect`` was called. Raises OSError.
+
+        Cached flows keep the old state. ``ContainerMaps.set_rule_state`` also invalidates them.
+        """
         guard = self._guards.get(ifindex)
         if guard is None:
             raise OSError(errno.ENOENT, "the port is not protected")
         self._guards.set(ifindex, guard._replace(rules=state))
         self._rules[ifindex] = state
-        (self.awaiting.add if state is RuleState.AWAITED else self.awaiting.discard)(ifindex)
+        if state is RuleState.AWAITED:
+            self.awaiting.add(ifindex)
+        else:
+            self.awaiting.discard(ifindex)
 
     def protect(self, ifindex: int, mac: str, subnet: IPv4Network, addresses: Iterable[IPv4Address]) -> None:
         """Restrict the source addresses on a veth.
 
-        On an isolated network, only this MAC address is allowed, and only these addresses of the subnet.
-        On the shared network, all addresses are allowed that do not belong to another container.
+        On an isolated network, the container may use only this MAC address, and within ``subnet`` only these
+        ``addresses``. On the shared network, it may use all addresses that do not belong to another
+        container.
         """
-        former = self._allowed[ifindex].copy()
+        present = self._allowed[ifindex].copy()
         wanted = {AllowedAddress(ifindex, _network(SHARED), address.packed) for address in addresses}
-        self._allow(wanted - former)
+        self._allow(wanted - present)
         address_and_mask = subnet.network_address.packed, subnet.netmask.packed
         self._guards.set(ifindex, Guard(mac_bytes(mac), *address_and_mask, self.rules_at(ifindex)))
-        self._disallow(former - wanted)
+        self._disallow(present - wanted)
 
     def share(self, addresses: Mapping[NetworkNumber, Iterable[IPv4Address]]) -> None:
         """Set the addresses that all containers of a network may use besides their own."""
@@ -106,13 +121,15 @@ class AntiSpoofingMaps:
             for number, shared in addresses.items()
             for address in shared
         }
-        former = self._allowed[0].copy()
-        self._allow(wanted - former)
-        self._disallow(former - wanted)
+        present = self._allowed[0].copy()
+        self._allow(wanted - present)
+        self._disallow(present - wanted)
 
     def set_owned(self, blocks: Mapping[int, AddressBlock]) -> None:
-        """Set which addresses of the shared network belong to containers, in these blocks by first
-        address."""
+        """Set which addresses of the shared network belong to containers.
+
+        ``blocks`` has the blocks to write, by their first address. Other blocks do not change.
+        """
         for first, block in blocks.items():
             key = first.to_bytes(4, "big")
             if any(block.bits):
@@ -122,11 +139,12 @@ class AntiSpoofingMaps:
                 self._owned.delete(key)
 
     def keep_blocks(self, firsts: Set[int]) -> None:
-        """Remove the blocks of ``owned`` that begin at other addresses than these."""
+        """Remove each block of ``owned`` whose first address is not in ``firsts``."""
         for key in [key for key, _ in self._owned.items() if int.from_bytes(key, "big") not in firsts]:
             self._owned.delete(key)
 
     def ifindexes(self) -> set[int]:
+        """All veths that have an entry in ``guards`` or ``guarded``."""
         return {ifindex for ifindex, _ in self._guards.items()} | self._allowed.keys() - {0}
 
     def forget(self, ifindexes: Iterable[int]) -> None:

@@ -19,13 +19,15 @@ KEPT_BY_VETHS = {
     connections.TRACKED,
     connections.EXPIRY_QUEUE,
 }
-"""The maps that the programs on host-side veths keep alive if the VXLAN device is removed."""
+"""The names of the maps that a new daemon takes over from the programs on host-side veths. These programs
+keep the maps alive even if the VXLAN device is removed.
+"""
 
 
 class ContainerMaps:
-    """Opens these eBPF maps together, and makes the changes that must also affect cached flows.
+    """Opens these eBPF maps together, and makes the changes that must also apply to existing flows.
 
-    ``invalidate_flows`` makes the programs forget the verdicts that they have cached.
+    The programs cache their verdict for each flow. ``invalidate_flows`` makes them forget these verdicts.
     """
 
     def __init__(
@@ -41,13 +43,13 @@ class ContainerMaps:
         self._invalidate_flows = invalidate_flows
 
     def set_rule_state(self, ifindex: int, state: RuleState) -> None:
-        """Turn the rules of the container at a veth on or off, also for present flows. Raises OSError."""
+        """Turn the rules of the container at a veth on or off, even for existing flows. Raises OSError."""
         if self.guard.rules_at(ifindex) is not state:
             self.guard.set_rules(ifindex, state)
             self._invalidate_flows()
 
     def quarantine(self, wanted: AllowedPeers) -> None:
-        """Set all quarantines, also for present flows. Raises OSError."""
+        """Replace all quarantines by ``wanted``, even for existing flows. Raises OSError."""
         if wanted == self.quarantined:
             return
         for mac, short_ids in wanted.items():

@@ -1,4 +1,9 @@
-"""The eBPF maps from which the kernel repeats the daemon's DNS answers (``bpf/dns_cache.h``)."""
+"""The eBPF maps of the kernel's DNS cache (``bpf/dns_cache.h``).
+
+The daemon stores its answer for one container, name and record type. When that container repeats the query,
+an eBPF program replies from the map, without the daemon. The daemon deletes answers before they can be wrong,
+and sends heartbeats to show that it is still there to do so.
+"""
 
 import struct
 import time
@@ -11,12 +16,12 @@ from tulle.names.question import HEADER
 
 MAX_ANSWERS = 16384
 NAME_BYTES, MAX_ADDRESSES, RECORD_BYTES = 96, 16, 256
-"""Limits for an answer that the kernel can repeat."""
+"""An answer is only cached within these limits: of its name, its addresses, and the bytes of all records."""
 
-_KEY = struct.Struct(f"=I4s{NAME_BYTES}s4s4x")
-_VALUE = struct.Struct(f"=II8sHH4x{4 * MAX_ADDRESSES}s{2 * RECORD_BYTES}s")
-_USED = struct.Struct("=4xI")
-_PLAIN_HEADER = bytes.fromhex("000000000001000000000000")
+_KEY = struct.Struct(f"=I4s{NAME_BYTES}s4s4x")  # ``struct dns_key``
+_VALUE = struct.Struct(f"=II8sHH4x{4 * MAX_ADDRESSES}s{2 * RECORD_BYTES}s")  # ``struct dns_answer``
+_USED = struct.Struct("=4xI")  # its field ``used``
+_PLAIN_HEADER = bytes.fromhex("000000000001000000000000")  # of a query with one question
 _COMPLETE = b"\x84\x80"
 """The flags of an authoritative answer that is not truncated, and has no error."""
 
@@ -24,7 +29,7 @@ _COMPLETE = b"\x84\x80"
 class CacheKey(NamedTuple):
     """A question of the container at the veth with this ``ifindex``.
 
-    ``client`` is its packed address, and ``name`` is in wire form and lower case.
+    ``client`` is the container's packed IPv4 address. ``name`` is in DNS wire format and lower case.
     """
 
     ifindex: int
@@ -61,31 +66,34 @@ DNS_CACHE_MAPS = ANSWERS.name, HEARTBEAT.name, "dns_announced"
 
 
 class DnsCacheMaps:
-    """At first the maps have the content of the previous daemon. All methods raise OSError."""
+    """Writes the cache, which at first has the previous daemon's answers. All methods raise OSError."""
 
     def __init__(self, open_map: Callable[[Layout[Any, Any]], Map[Any, Any]]) -> None:
         self._answers: Map[CacheKey, bytes] = open_map(ANSWERS)
         self._heartbeat: Map[int, int] = open_map(HEARTBEAT)
 
     def store(self, key: CacheKey, reply: bytes, addresses: Sequence[IPv4Address]) -> bool:
-        """Store the reply to ``key.query``, for a name with these addresses. Returns False if the reply is an
-        error or too long."""
+        """Store the reply to ``key.query``. ``addresses`` are the IPv4 addresses of the queried name.
+
+        Returns False, and stores nothing, if the reply is an error or too long.
+        """
         records = reply[len(key.query) :]
         fits = (
             len(key.name) <= NAME_BYTES and len(addresses) <= MAX_ADDRESSES and len(records) <= RECORD_BYTES
         )
         if not fits or reply[2:4] != _COMPLETE:
             return False
-        count = reply[7] + reply[9]  # addresses, or the SOA record of an answer without them
+        # The header's counts of answer and authority records. An answer without addresses has an SOA record.
+        count = reply[7] + reply[9]
         now = _boot_time()
         value = _VALUE.pack(
-            now & 0xFFFFFFFF,  # the serial number
-            now // 10**9,
-            reply[2 : HEADER - 2],
+            now & 0xFFFFFFFF,  # a serial number, which differs for each write
+            now // 10**9,  # the time of the last use, in seconds
+            reply[2 : HEADER - 2],  # the header without its ID and its last count
             count,
-            len(records) // (count or 1),
+            len(records) // (count or 1),  # the size of each record
             b"".join(address.packed for address in addresses),
-            records * 2,
+            records * 2,  # the kernel rotates the records, and each rotation is one slice of this
         )
         self._answers.set(key, value)
         return True
@@ -99,7 +107,10 @@ class DnsCacheMaps:
         return {key: now - _USED.unpack_from(value)[0] for key, value in self._answers.items()}
 
     def send_heartbeat(self) -> None:
-        """Vouch for all stored answers. Without heartbeats, the kernel soon stops using them."""
+        """Confirm that all stored answers are still valid.
+
+        Without heartbeats, the kernel soon ignores them.
+        """
         self._heartbeat.set(0, _boot_time())
 
 

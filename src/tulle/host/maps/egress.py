@@ -1,11 +1,14 @@
 """The eBPF maps that choose the host through which containers reach an external address or a VPN client
 (``bpf/gateway.h``).
 
-``gateways`` has the egress gateway for each external prefix, ``standby`` all its working gateways, and
-``clients`` the host of each VPN client. Hosts appear as short ids, and networks as their numbers.
+- ``gateways``: the chosen egress gateway for each external prefix.
+- ``standby``: all working gateways of each prefix.
+- ``clients``: the host to which each VPN client is connected.
+- ``served``: the isolated networks for which this host is a gateway.
 
-On each network, one MAC address stands for the IP layer of every other host: ``GATEWAY_MAC`` with the
-network's number. So the eBPF programs choose the host by these maps, not by the MAC address.
+Hosts appear as short ids, and networks as their numbers. The maps are needed because a packet's MAC address
+does not tell the host: on each network, the IP stacks of all other hosts share one MAC address, which is
+``GATEWAY_MAC`` with the network's number.
 """
 
 from collections.abc import Callable, Container, Mapping
@@ -24,18 +27,20 @@ from tulle.host.netlink.values import NUD_NOARP
 GATEWAY_MAC = "76:6e:00:00:00:00"
 """Packets for the gateway have this MAC address on the bridge."""
 NOBODY = ShortId(SHORT_IDS)
-"""No host has this id, so the kernel drops the packets."""
+"""A short id that no host has. The kernel drops the packets of an entry with this value."""
 _MAPPED = bytes(10) + b"\xff\xff"  # the prefix of IPv4 addresses that are mapped to IPv6
 
 
 def is_gateway(mac: bytes) -> bool:
-    """Whether packets from or to the IP layer of another host have this MAC address, on any network."""
+    """Whether this is ``GATEWAY_MAC`` with any network's number, and so stands for another
+    host's IP stack.
+    """
     return mac[:2] == b"\x76\x6e" and not any(mac[4:])
 
 
 class Destination(NamedTuple):
-    """External addresses, for the containers of the isolated network with this number; 0: the shared
-    network.
+    """An external prefix, as seen by the containers of the network with this number (0:
+    the shared network).
     """
 
     network: int
@@ -59,7 +64,7 @@ def _unpack(raw: bytes) -> Destination:
 
 
 class Standby(NamedTuple):
-    """A gateway that works. It keeps its open TCP connections when another host becomes the first choice."""
+    """A working gateway for a destination. It keeps its open TCP connections when another host is chosen."""
 
     to: Destination
     host: ShortId
@@ -96,11 +101,16 @@ GATEWAYS = Layout("gateways", _DESTINATION, number("I", ShortId))
 STANDBY = Layout("standby", Codec(24, _pack_standby, _unpack_standby), number("I", bool))
 CLIENTS = Layout("clients", _CLIENT, number("I", ShortId))
 SERVED = Layout("served", _DESTINATION, _NETWORK)
-"""The prefixes for which eBPF answers this gateway's ARP requests, each with its network's number."""
+"""The subnets of the isolated networks whose gateway this host is, each with its network's number. When this
+host's IP stack sends an ARP request for a container there, eBPF replies on the container's behalf.
+"""
 
 
 class Entries[K, V]:
-    """One of these maps, open. ``written`` is at first the content that a previous daemon left."""
+    """One of these maps, with a copy of its entries in ``written``.
+
+    At first, ``written`` has the entries that a previous daemon left.
+    """
 
     def __init__(self, in_kernel: Map[K, V]) -> None:
         self._map = in_kernel
@@ -108,12 +118,15 @@ class Entries[K, V]:
         self.written = {key: value for key, value in found.items() if value is not None}
 
     def look_up(self, key: K) -> V | None:
-        """What the programs find: in a map of prefixes, the value of the longest one with this address."""
+        """Look a key up as the eBPF programs do: in a map of prefixes, the longest matching prefix wins."""
         return self._map.get(key)
 
     def apply(self, wanted: Mapping[K, V], again: Container[K] = ()) -> None:
-        """Make the map equal to ``wanted``. Only changes are written, and the keys in ``again``, whose values
-        the programs may have changed. Raises OSError."""
+        """Make the map equal to ``wanted``, by writing only the changes. Raises OSError.
+
+        The keys in ``again`` are written even if they are unchanged in ``written``, because the eBPF programs
+        may have changed their values.
+        """
         for key, value in wanted.items():
             if self.written.get(key) != value or key in again:
                 self._map.set(key, value)
@@ -124,7 +137,7 @@ class Entries[K, V]:
 
 
 class EgressMaps:
-    """All of these maps. The owner of ``open_map`` closes them."""
+    """All four maps. The object that provides ``open_map`` also closes them."""
 
     def __init__(self, open_map: Callable[[Layout[Any, Any]], Map[Any, Any]]) -> None:
         self.gateways: Entries[Destination, ShortId] = Entries(open_map(GATEWAYS))
@@ -134,12 +147,13 @@ class EgressMaps:
 
 
 class GatewayEntry(msgspec.Struct, frozen=True):
-    """The entry with which a bridge passes packets for the gateway only to the programs of the VXLAN device.
+    """The bridge's static forwarding entry that sends frames for ``GATEWAY_MAC`` only to the VXLAN device.
 
-    Without it, the bridge floods them, and every host-side veth has to drop its copy.
+    Without the entry, the bridge floods these frames, and every host-side veth has to drop its copy. The
+    reconciler (``host/reconcile``) restores the entry with the methods of this class.
     """
 
-    vxlan: str
+    vxlan: str  # the name of the VXLAN device
     kind: ClassVar[str] = "route"
 
     def __str__(self) -> str:

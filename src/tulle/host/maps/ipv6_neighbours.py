@@ -1,11 +1,12 @@
 """Lets the eBPF forwarding tables, which only have room for IPv4 addresses, refer to neighbours with IPv6
 underlay addresses.
 
-Each such neighbour has a placeholder IPv4 address there, its stand-in (``datapath.tables.stand_in``). For
-sending, one map has each neighbour's IPv6 addresses. For receiving, another map has the stand-in of each IPv6
-source address.
+In these tables, each such neighbour has a placeholder IPv4 address, its *stand-in*
+(``datapath.tables.stand_in``). Two further maps translate. For sending, ``ipv6_neighbours`` has the remote
+and local IPv6 address for each short id. For receiving, ``ipv6_numbers`` has the stand-in of each IPv6 source
+address.
 
-A hop has the local source address too; ``BY_ROUTE`` leaves it to the routing table.
+If a hop's local address is ``BY_ROUTE``, the routing table chooses it, and the map has zeros instead.
 """
 
 import socket
@@ -20,6 +21,8 @@ _ANY = bytes(16)
 
 
 class Ipv6Neighbours:
+    """Writes the two maps, and converts forwarding tables between real addresses and stand-ins."""
+
     def __init__(self, addresses: Map[ShortId, Ipv6Addresses], stand_ins: Map[bytes, str]) -> None:
         self._addresses = addresses
         self._stand_ins = stand_ins
@@ -35,18 +38,18 @@ class Ipv6Neighbours:
             for key, value in entries.items():
                 if kernel_map.get(key) != value:
                     kernel_map.set(key, value)
-        names = stand_ins(tables)
+        placeholders = stand_ins(tables)
 
         def translate(hop: Hop) -> Hop | None:
             if ":" not in hop.remote_ip:
                 return hop
-            name = names.get(hop.remote_ip)
-            return None if name is None else Hop(name, BY_ROUTE)
+            placeholder = placeholders.get(hop.remote_ip)
+            return None if placeholder is None else Hop(placeholder, BY_ROUTE)
 
         return tables.translated(translate)
 
     def from_kernel(self, tables: Tables) -> Tables:
-        """The tables of a previous daemon with addresses in place of the stand-ins."""
+        """Replace the stand-ins by IPv6 addresses, in tables that were read from the kernel."""
         hops = {stand_in(peer): _hop(addresses) for peer, addresses in self._addresses.items()}
         return tables.translated(lambda hop: hops.get(hop.remote_ip, hop))
 
@@ -61,7 +64,7 @@ class Ipv6Neighbours:
         self._are_empty = not any(entries for _, entries in needed)
 
     def _entries(self, tables: Tables) -> list[tuple[Map[Any, Any], Mapping[Any, Any]]]:
-        """What each map must have."""
+        """Each of the two maps, with the entries that it needs for these tables."""
         addresses = {
             peer: Ipv6Addresses(_packed(hop.remote_ip), _packed(hop.local_ip))
             for peer, hop in _over_ipv6(tables).items()
@@ -76,14 +79,15 @@ def stand_ins(tables: Tables) -> dict[str, str]:
 
 
 def _over_ipv6(tables: Tables) -> dict[ShortId, Hop]:
-    """The neighbours with IPv6 addresses. Most are in ``direct``, the neighbours' current addresses.
+    """The hop of each neighbour with an IPv6 address.
 
-    But a neighbour whose daemon has restarted may connect over IPv4. ``direct`` then has its IPv4 address,
-    while frames still take the former IPv6 hop in ``routes``.
+    Most of these hops are in ``tables.direct``, which has the neighbours' current addresses. But a neighbour
+    whose daemon has restarted may reconnect over IPv4. ``direct`` then has its IPv4 address, while frames
+    still take the old IPv6 hop in ``routes``. So such hops are included too.
     """
-    known = {hop.remote_ip for hop in tables.direct.values()}
-    former = [(peer, hop) for peer, hop in tables.routes.items() if hop.remote_ip not in known]
-    return {peer: hop for peer, hop in (*former, *tables.direct.items()) if ":" in hop.remote_ip}
+    current_ips = {hop.remote_ip for hop in tables.direct.values()}
+    old_hops = [(peer, hop) for peer, hop in tables.routes.items() if hop.remote_ip not in current_ips]
+    return {peer: hop for peer, hop in (*old_hops, *tables.direct.items()) if ":" in hop.remote_ip}
 
 
 def _hop(addresses: Ipv6Addresses) -> Hop:

@@ -1,8 +1,12 @@
 """Writes the eBPF maps with which multicast frames go only towards hosts that want them (``multicast.h``).
 
-Each host's frames are copied along its own broadcast tree, of which ``datapath.multicast.pruning`` computes
-the branches. A *branch* is the hosts behind one child in that tree. ``branches`` has the branch of each
-(source, child), ``listeners`` the wanted (branch, group) pairs, and ``pruned_until`` when both expire.
+Each host's frames are copied along its own broadcast tree. A *branch* is the set of hosts behind one child in
+such a tree; ``datapath.multicast.pruning`` computes the branches. A child gets a copy only if its branch has
+a listener for the frame's group.
+
+- ``branches``: the branch of each pair of source host and child.
+- ``listeners``: the pairs of branch and multicast group for which there is a listener.
+- ``pruned_until``: the time at which both maps expire.
 """
 
 import time
@@ -13,8 +17,9 @@ from tulle.host.bpf.layout import TICK_SECONDS
 from tulle.host.bpf.map import Layout, Map, fields, number
 
 VALID = 60.0
-"""Seconds for which the kernel uses these tables without a daemon. After that it floods all multicast,
-because it does not learn of new members on other hosts."""
+"""Seconds for which the kernel uses these maps after the daemon's last ``confirm``. After that it floods all
+multicast, because without a daemon it does not learn of new listeners on other hosts.
+"""
 
 
 def _listener(branch: int, group: bytes) -> tuple[Branch, Group]:
@@ -27,7 +32,10 @@ PRUNED_UNTIL = Layout("pruned_until", number("I", int), number("I", int))
 
 
 class GroupMaps:
-    """At first the maps have the content of a previous daemon."""
+    """Keeps the three maps equal to a ``GroupTables``.
+
+    At first, ``tables`` has a previous daemon's entries.
+    """
 
     def __init__(
         self,
@@ -45,8 +53,11 @@ class GroupMaps:
         return GroupTables(dict(self._branches.items()), frozenset(key for key, _ in self._listeners.items()))
 
     def apply(self, tables: GroupTables) -> None:
-        """Write these tables. New entries are written first, and unknown branches get all multicast, so no
-        frame is lost meanwhile."""
+        """Write these tables.
+
+        No frame is lost meanwhile: new entries are written before old entries are removed, and a child
+        without an entry in ``branches`` gets all multicast.
+        """
         # After a failed write, only the kernel knows what the maps contain.
         old = self.tables if self._is_complete else self._read()
         self.tables, self._is_complete = tables, False
@@ -63,6 +74,9 @@ class GroupMaps:
         self.confirm()
 
     def confirm(self) -> None:
-        """Extend the validity of the tables, or end it after a failed write. Call it every few seconds."""
+        """Extend the validity of the maps; call it every few seconds.
+
+        After a failed write, it expires them.
+        """
         until = time.monotonic() + VALID if self._is_complete else 0
         self._pruned_until.set(0, int(until / TICK_SECONDS) & 0xFFFFFFFF)

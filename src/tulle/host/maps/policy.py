@@ -1,10 +1,16 @@
-"""The eBPF maps of each container's policy, and of what it has refused (``bpf/rules.h``).
+"""The eBPF maps of each container's allow rules, and of the packets that they have refused (``bpf/rules.h``).
 
-- ``allowed``: the *permits* of each host-side veth, which are the prefixes that may connect to a port.
-- ``host_macs``: helps to recognize packets from a host's IP layer, whose senders count as *outside*.
-- ``named``: the container addresses whose DNS names are known. A refused TCP connection is reset if its
-  sender is named or outside. Others are dropped silently, because a name that allows them may still arrive.
-- ``refusals``: the latest refused flows. ``refused``: the number of refused packets of each veth.
+- ``allowed``: the *permits* of each host-side veth. A permit is a prefix of senders that may connect to a
+  port.
+- ``host_macs``: the MAC addresses of the hosts' bridges. They help to recognize packets from a host's IP
+  stack. The sender of such a packet is *outside*: it is not taken for a container, whatever its address is.
+- ``named``: the container addresses whose DNS names this host knows. A refused TCP connection is reset if its
+  sender is named or outside. Other senders get no reply, so they retry: their name may still arrive by
+  gossip, and a rule may allow that name.
+- ``refusals``: the latest refused flows.
+- ``refused``: the number of refused packets of each veth.
+
+Veths are identified by their interface index.
 """
 
 import struct
@@ -28,7 +34,10 @@ _IPV4 = b"\x08\x00"  # the EtherType
 
 
 class Attempt(NamedTuple):
-    """Packets to the container at the veth with this ``ifindex``. ``outside``: they came from a host."""
+    """A refused flow to the container at the veth with this ``ifindex``.
+
+    ``outside``: its packets came from a host's IP stack, not directly from a container.
+    """
 
     ifindex: int
     sender: IPv4Address | IPv6Address
@@ -38,6 +47,8 @@ class Attempt(NamedTuple):
 
 
 class _Count(NamedTuple):
+    """A value of ``refusals``: the number of refused packets, and the time of the last one."""
+
     packets: int
     ticks: int
 
@@ -62,7 +73,8 @@ def _unpack_attempt(raw: bytes) -> Attempt:
     return Attempt(index, sender, outside, protocol, int.from_bytes(port))
 
 
-_PRESENT = number("B", int)
+_PRESENT = number("B", int)  # the value in maps that are used as sets
+# A key of ``named``, an LPM trie: the prefix length 32, and an IPv4 address.
 _ADDRESS = Codec[int](
     8, lambda number: struct.pack("=I", 32) + number.to_bytes(4), lambda raw: int.from_bytes(raw[4:])
 )
@@ -75,10 +87,13 @@ RULE_MAPS = (ALLOWED.name, NAMED.name, HOST_MACS.name, REFUSALS.name, REFUSED.na
 
 
 class PolicyMaps:
-    """At first the maps have the content of a previous daemon. Changes raise OSError."""
+    """Reads and writes these maps, which at first have a previous daemon's entries. Changes raise OSError.
+
+    It keeps copies of the entries, so that it only writes what has changed.
+    """
 
     def __init__(self, open_map: Callable[[Layout[Any, Any]], Map[Any, Any]]) -> None:
-        """``open_map`` also closes them at the end."""
+        """The object that provides ``open_map`` also closes the maps."""
         self._allowed: Map[tuple[int, Permit], int] = open_map(ALLOWED)
         self._named: Map[int, int] = open_map(NAMED)
         self._host_macs: Map[bytes, int] = open_map(HOST_MACS)
@@ -90,7 +105,7 @@ class PolicyMaps:
         for index, permit in self._allowed.keys():  # noqa: SIM118
             self._permits[index].add(permit)
         self.named = set(self._named.keys())
-        """The addresses whose names are known. Do not change it."""
+        """A copy of the map ``named``. Change it only with ``set_named``."""
         self._hosts = set(self._host_macs.keys())
 
     def permits(self, index: int) -> Set[Permit]:
@@ -98,7 +113,7 @@ class PolicyMaps:
         return self._permits.get(index, frozenset())
 
     def allow(self, index: int, wanted: Set[Permit]) -> None:
-        """Allow exactly these senders. Others are removed first, in case the map is full."""
+        """Give a veth exactly these permits. Old permits are removed first, in case the map is full."""
         if index not in self._permits:
             self._refused.set(index, 0)
         present = self._permits[index]
@@ -126,6 +141,7 @@ class PolicyMaps:
             self.named.discard(address)
 
     def set_hosts(self, macs: Set[bytes]) -> None:
+        """Set the MAC addresses of all hosts' bridges."""
         for mac in self._hosts - macs:
             self._host_macs.delete(mac)
             self._hosts.discard(mac)

@@ -1,5 +1,7 @@
-"""The layout of the eBPF map that lists, for each quarantined container, the hosts that it may reach
-(``quarantine.h``).
+"""The layout of the eBPF map that lists, for each quarantined container, the hosts that it may reach.
+
+A container with a reused address is quarantined: it may reach only hosts that have forgotten the address's
+previous holder. See ``quarantine.h`` and ``features/quarantine``.
 """
 
 from collections.abc import Mapping
@@ -11,7 +13,7 @@ from tulle.host.bpf.map import Codec, Layout
 AllowedPeers = Mapping[bytes, frozenset[int]]
 """The short ids of the hosts that each quarantined MAC address may reach."""
 
-_SIZE = SHORT_IDS // 8
+_SIZE = SHORT_IDS // 8  # a value has one bit for each short id
 
 
 def _pack(short_ids: frozenset[int]) -> bytes:

@@ -1,8 +1,11 @@
 """Reads the eBPF counters of packets and bytes for each pair of sender and receiver (``pairs.h``).
 
 The programs count each frame in the *flow cache*, a small array for each CPU with the recent pairs of MAC
-addresses. When an entry is renewed or replaced, they move its counts to the map ``pairs``. So the traffic of
-a pair is the sum of both, and counts may move while they are read.
+addresses. When a cache entry is renewed or replaced, they move its counts to the map ``pairs``. So a pair's
+total is the sum of its counts in ``pairs`` and in all flow caches.
+
+These maps cannot be read at one instant. A count that moves from a cache to ``pairs`` during a reading may be
+seen in both places. ``PairCounters`` detects that, and leaves the pair for the next reading.
 """
 
 import struct
@@ -13,7 +16,7 @@ import msgspec
 from tulle.host.bpf.map import Codec, Layout, Map, PerCpuMap, number
 
 ANY_GROUP = b"\x01" + bytes(5)
-"""Stands for the receivers of all broadcasts and multicast."""
+"""The ``Pair.target`` under which all broadcasts and multicast frames are counted."""
 
 _MAX_FLOWS = 256
 _KEY = struct.Struct("=6s2x6s2x")  # the MAC addresses of a ``Pair``
@@ -24,12 +27,12 @@ address, packets and bytes.
 """
 
 
-def _as_it_is(size: int) -> Codec[bytes]:
+def _raw_bytes(size: int) -> Codec[bytes]:
     return Codec(size, bytes, bytes)
 
 
-PAIRS = Layout("pairs", _as_it_is(_KEY.size), _as_it_is(_VALUE.size))
-FLOWS = Layout("flow_cache", number("I", int), _as_it_is(_FLOW.size * _MAX_FLOWS))
+PAIRS = Layout("pairs", _raw_bytes(_KEY.size), _raw_bytes(_VALUE.size))
+FLOWS = Layout("flow_cache", number("I", int), _raw_bytes(_FLOW.size * _MAX_FLOWS))
 
 
 class Pair(NamedTuple):
@@ -48,13 +51,15 @@ class PairTraffic(NamedTuple):
     target_address: bytes
 
     def plus(self, earlier: PairTraffic | None) -> PairTraffic:
-        """Together with what was counted before."""
+        """This traffic, with the packets and bytes of ``earlier`` added."""
         if earlier is None:
             return self
         return self._replace(packets=self.packets + earlier.packets, size=self.size + earlier.size)
 
 
 class _Count(NamedTuple):
+    """A pair's packets and bytes, and its sender's IPv4 address (zeros if unknown)."""
+
     packets: int
     size: int
     address: bytes
@@ -68,17 +73,17 @@ _NOTHING = _Count(0, 0, bytes(4))
 
 
 class _Reading(msgspec.Struct, frozen=True):
-    """The values in ``pairs``, and the sums of the counts in the CPUs' flow caches."""
+    """The counters at one time. The keys are packed pairs (``_KEY``)."""
 
-    saved: dict[bytes, bytes]
-    cached: dict[bytes, _Count]
+    saved: dict[bytes, bytes]  # the raw values in ``pairs``
+    cached: dict[bytes, _Count]  # the sums over the flow caches of all CPUs
 
     def total(self, key: bytes) -> _Count:
         saved, cached = self.saved.get(key), self.cached.get(key, _NOTHING)
         return cached if saved is None else _Count(*_VALUE.unpack(saved)).plus(cached)
 
     def revert(self, key: bytes, before: _Reading) -> None:
-        """Return to the values that a pair had before."""
+        """Replace a pair's values by its values in the reading ``before``."""
         self.saved.pop(key, None)
         self.cached.pop(key, None)
         if key in before.saved:
@@ -96,8 +101,9 @@ class PairCounters:
         self._before, _ = self._read()
 
     def new(self) -> dict[Pair, PairTraffic]:
-        """Read the new traffic: since the last call, or since the creation of this object."""
-        before, (now, moved) = self._before, self._read()
+        """The traffic since the last call or, at the first call, since this object was created."""
+        before = self._before
+        now, moved = self._read()
         # These counts may be doubled, so they wait for the next reading.
         for key in moved:
             now.revert(key, before)
@@ -106,17 +112,21 @@ class PairCounters:
         found = {}
         for key in changed | now.cached.keys() | before.cached.keys():
             new, old = now.total(key), before.total(key)
-            if new.packets > old.packets:  # less, if the kernel has forgotten the pair meanwhile
+            if new.packets > old.packets:  # the total falls if the kernel has evicted the pair
                 pair = Pair(*_KEY.unpack(key))
-                back = now.total(_KEY.pack(pair.target, pair.source))  # has the target's address
+                # Only senders' addresses are recorded, so the opposite direction has the target's address.
+                back = now.total(_KEY.pack(pair.target, pair.source))
                 found[pair] = PairTraffic(
                     new.packets - old.packets, new.size - old.size, new.address, back.address
                 )
         return found
 
     def _read(self) -> tuple[_Reading, set[bytes]]:
-        """All counts, and the pairs whose counts a CPU moved to ``pairs`` meanwhile: the result may
-        have them twice."""
+        """Read all counts. Also returns the keys of the pairs whose counts may be doubled in this reading.
+
+        The flow caches are read before and after ``pairs``. If an entry was replaced or renewed in between, a
+        CPU has moved its counts to ``pairs``.
+        """
         cache_before = self._cached()
         saved = dict(self._pairs.raw_items(_KEY.size, _VALUE.size))
         cache_after = self._cached()
@@ -132,5 +142,5 @@ class PairCounters:
         return _Reading(saved, cached), moved
 
     def _cached(self) -> list[tuple[bytes, bytes, int, int]]:
-        """The flow, the sender's address and the counts in each place of the flow caches."""
+        """All entries of all CPUs' flow caches, each with the fields of ``_FLOW``."""
         return [flow for flows in self._flows.per_cpu(0) for flow in _FLOW.iter_unpack(flows)]

@@ -15,12 +15,14 @@ NEEDS_EGRESS = Layout("needs_egress", number("I", int), number("B", int))
 _ALL_VETHS = 0
 """The key that stands for every veth. The other keys are ifindexes."""
 _COUNTS_REDIRECTS = (6, 7)
-"""Earlier kernels omit redirected frames from the container's receive counters, which ``docker stats`` shows.
-See Linux commit 024ee930cb3c, "bpf: Fix dev's rx stats for bpf_redirect_peer traffic"."""
+"""The first kernel version that adds redirected frames to the container's receive counters, which ``docker
+stats`` shows. On earlier kernels, no veth is skipped, so that these counters stay right. See Linux commit
+024ee930cb3c, "bpf: Fix dev's rx stats for bpf_redirect_peer traffic".
+"""
 
 
 class VethEgress:
-    """The open map. Its methods raise OSError."""
+    """Writes the map of the veths that must not be skipped. Its methods raise OSError."""
 
     def __init__(self, needs_egress: Map[int, int], invalidate_flows: Callable[[], None]) -> None:
         self._needs_egress, self._invalidate_flows = needs_egress, invalidate_flows
@@ -38,5 +40,5 @@ class VethEgress:
             self._invalidate_flows()
 
     def remove_qdisc(self, ifindex: int) -> None:
-        """The veth has no qdisc, or no longer exists."""
+        """Remove a veth from the map, because it has lost its qdisc or no longer exists."""
         self._needs_egress.delete(ifindex)
