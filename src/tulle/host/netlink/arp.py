@@ -1,8 +1,9 @@
-"""Announces addresses by ARP and neighbour discovery, and updates the host's own neighbour table.
-``find_user`` asks by ARP which MAC address uses an IP address.
+"""Announces a container's addresses with gratuitous ARP and IPv6 neighbour advertisements (``Announcer``), so
+that others update their neighbour tables. ``find_user`` asks by ARP which MAC address uses an IP address.
 
-The frames are sent through the bridge with the container's MAC address as their source, so no socket inside
-the container is needed. They reach every other port of the bridge, and so the other hosts.
+The host sends the announcements through the bridge, with the container's MAC address as their source. So no
+socket inside the container is needed. They reach every other port of the bridge, and through the transport's
+port also the other hosts.
 """
 
 import asyncio
@@ -22,11 +23,12 @@ from tulle.host.netlink.requests import Rtnl, correct_neighbour
 from tulle.networks.mac_address import mac_bytes
 
 ANNOUNCED = 0x74756C65
-"""The priority of frames that the host sends for a container, as in ``bpf/layout.h``."""
+"""The ``skb->priority`` of frames that the host sends for a container, as in ``bpf/layout.h``."""
 _ARP = 0x0806
 _BROADCAST = b"\xff" * 6
 _NO_MAC = bytes(6)
 _FRAME = struct.Struct("!6s6sHHHBBH6s4s6s4s")
+"""An ARP frame. After the headers come the sender's MAC and IP address, then the target's."""
 _REQUEST = 1
 _IPV6, _ICMPV6 = 0x86DD, 58
 _ALL_NODES = IPv6Address("ff02::1").packed
@@ -35,11 +37,13 @@ _ADVERTISE, _OVERRIDE, _TARGET_MAC = 136, 1 << 29, 2
 _PROBES, _TIMEOUT = 2, 0.3
 """Number of ARP requests to find out who uses an address, and seconds to wait for each answer."""
 _PAUSE = 0.01
-"""Seconds until frames are sent, so that the API request that connects the container is answered first.
-Flooding them to a thousand bridge ports blocks a CPU for as long as that whole request takes."""
+"""Seconds until queued frames are sent, so that the API request that connects the container is answered
+first. Flooding the frames to a thousand bridge ports blocks a CPU for as long as that whole request takes.
+"""
 _REPEAT_AFTER = 2.2
-"""Seconds until other hosts get an announcement again. The first one can get lost in transit, and they drop
-it if the MAC address was just somewhere else (``MOVE_PAUSE`` in ``mac_table.h``).
+"""Seconds until an announcement is repeated for the other hosts. The first one can get lost in transit. These
+hosts also drop it if the MAC address has only just been seen somewhere else (``MOVE_PAUSE`` in
+``mac_table.h``).
 """
 
 
@@ -49,12 +53,12 @@ Address = IPv4Address | IPv6Address
 class Announcer:
     """Announces addresses on a bridge. Create it in the event loop that uses it.
 
-    The kernel copies a frame to every port while it is sent, and a bridge may have a thousand. So a worker
-    thread sends the frames.
+    The kernel copies a frame to every bridge port during the system call, and a bridge may have a thousand
+    ports. So the methods only queue the work, and a worker thread does it after ``_PAUSE``.
     """
 
     def __init__(self, bridge: str, transport: str = "") -> None:
-        """``transport``: the port of the bridge towards the other hosts."""
+        """``transport``: the name of the bridge port towards the other hosts; "": nothing is repeated."""
         self._bridge = bridge
         self._transport = transport
         self._socket = socket.socket(socket.AF_PACKET, socket.SOCK_RAW | socket.SOCK_CLOEXEC, 0)
@@ -62,15 +66,18 @@ class Announcer:
         self._lock = threading.Lock()
         self._queue: deque[Callable[[], None]] = deque()
         self._repeated: dict[Address, tuple[str, int]] = {}
-        """The addresses that are to be announced again, with their MAC addresses and bridge ports. The next
-        container may have the same MAC address, and eBPF would drop its frames after a wrong port."""
+        """The addresses whose repetition is pending, each with its MAC address and bridge port.
+
+        The port matters because the next container may have the same MAC address. A repetition with the old
+        port would make eBPF drop that container's frames.
+        """
 
     def announce(self, addresses: Iterable[Address], mac: str, port: int = 0) -> None:
-        """Announce that ``mac`` has ``addresses``, and a little later again to the other hosts only.
+        """Announce that ``mac`` has ``addresses``. A little later, repeat that for the other hosts only.
 
-        ``port`` is the index of the bridge port behind which ``mac`` is, 0 for the host itself. Without it
-        the bridge would learn a wrong port for ``mac``. Frames that cannot be sent are dropped, because
-        nothing depends on them.
+        ``port`` is the index of the host-side veth with ``mac``, or 0 if the addresses are the host's own.
+        Without it, the bridge would learn a wrong port for ``mac``. Frames that cannot be sent are dropped,
+        because nothing depends on them.
         """
         addresses = list(addresses)
         frames = [announcement(address, mac) for address in addresses]
@@ -81,7 +88,9 @@ class Announcer:
             asyncio.get_running_loop().call_later(_REPEAT_AFTER, self._repeat, addresses, mac, port)
 
     def forget(self, addresses: Iterable[Address], mac: str) -> None:
-        """Do not announce again that ``mac`` has these addresses: others may have them now."""
+        """Cancel the pending repetition of these addresses of ``mac``, which another container
+        may get now.
+        """
         for address in addresses:
             if address in self._repeated and self._repeated[address][0] == mac:
                 del self._repeated[address]
@@ -94,7 +103,7 @@ class Announcer:
             self._run(partial(self._send, self._transport, frames, port))
 
     def announce_once(self, address: Address, mac: str, port: int = 0) -> None:
-        """Announce an address without a repetition, and not to the host itself."""
+        """Like ``announce``, but without the repetition, and without updating the host's neighbour table."""
         self._run(partial(self._send, self._bridge, [announcement(address, mac)], port))
 
     def close(self) -> None:
@@ -104,15 +113,16 @@ class Announcer:
         close_in_background(self._socket.detach())
 
     def _run(self, *work: Callable[[], None]) -> None:
+        """Queue this work, and have a thread do it after ``_PAUSE``."""
         self._queue.extend(work)
         asyncio.get_running_loop().call_later(_PAUSE, self._start)
 
     def _start(self) -> None:
-        if self._queue:  # otherwise it is done, or this is closed
+        if self._queue:  # otherwise an earlier thread or ``close`` has done the work
             asyncio.get_running_loop().run_in_executor(None, self._run_queue)
 
     def _run_queue(self) -> None:
-        """Do what is queued, unless another thread does: it would only wait for that one."""
+        """Do the queued work. If another thread is already doing that, return instead of waiting for it."""
         while self._queue and self._lock.acquire(blocking=False):
             try:
                 self._empty_queue()
@@ -126,8 +136,11 @@ class Announcer:
                 self._queue.popleft()()
 
     def _update_host(self, addresses: Iterable[Address], mac: str) -> None:
-        """Update the host's neighbour table: it does not receive the frames that it sends through the bridge,
-        and would keep the old MAC address for up to a minute."""
+        """Correct the host's own neighbour table.
+
+        The host does not receive the frames that it sends through the bridge, so it would keep the old MAC
+        address for up to a minute.
+        """
         with Rtnl() as rtnl:
             index = socket.if_nametoindex(self._bridge)
             rtnl.send([correct_neighbour(index, address, mac) for address in addresses])
@@ -141,8 +154,9 @@ class Announcer:
 
 
 def announcement(address: Address, mac: str) -> bytes:
-    """The frame that announces ``address`` at ``mac``: an ARP request for its own address, or a neighbour
-    advertisement to all nodes."""
+    """The frame that announces ``address`` at ``mac``: a gratuitous ARP request for IPv4, or a neighbour
+    advertisement to all nodes for IPv6.
+    """
     sender = mac_bytes(mac)
     if isinstance(address, IPv6Address):
         return _advertisement(address, sender)
@@ -179,7 +193,7 @@ def find_user(address: IPv4Address, bridge: str, mac: str) -> str | None:
                 except TimeoutError:
                     break
                 if len(reply) == _FRAME.size:
-                    *_, owner, claimed, _, _ = _FRAME.unpack(reply)
-                    if claimed == address.packed and owner != sender:
-                        return str(owner.hex(":"))
+                    *_, reply_mac, reply_ip, _, _ = _FRAME.unpack(reply)
+                    if reply_ip == address.packed and reply_mac != sender:
+                        return str(reply_mac.hex(":"))
     return None

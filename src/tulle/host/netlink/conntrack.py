@@ -1,5 +1,9 @@
 """Deletes entries of the kernel's connection tracking (conntrack), so that flows do not keep following a NAT
 rule or a container that is gone.
+
+Each function dumps the entries of the calling thread's network namespace, selects some, and deletes these one
+by one (``_forget``). An entry has two *tuples* of addresses and ports: of the original packets, and of the
+replies. Only the reply tuple shows the addresses after NAT.
 """
 
 import errno
@@ -23,16 +27,18 @@ _STATUS, _STATUS_MASK, _SEEN_REPLY = 3, 26, 1 << 1
 _ADDRESSES, _PORTS = 1, 2
 _PROTOCOL, _SOURCE_PORT, _DESTINATION_PORT = 1, 2, 3
 _SOURCE, _DESTINATION = (1, 3), (2, 4)
-"""Each for IPv4 and IPv6."""
+"""The attributes with a tuple's source and destination address, each as a pair for IPv4 and IPv6."""
 _FILTER_SOURCE, _FILTER_PROTOCOL = struct.pack("=I", 1), struct.pack("=I", 1 << 3)
-"""Which field of the tuple in a dump request the kernel compares."""
+"""Flags of a dump request, which tell the kernel the field of the tuple to compare."""
 _ONLY_UDP = attribute(
     _ORIGINAL | NESTED, attribute(_PORTS | NESTED, attribute(_PROTOCOL, bytes([socket.IPPROTO_UDP])))
 ) + attribute(_FILTER | NESTED, attribute(_ORIGINAL, _FILTER_PROTOCOL))
 _ONLY_UNANSWERED = attribute(_STATUS, bytes(4)) + attribute(_STATUS_MASK, struct.pack("!I", _SEEN_REPLY))
 """Linux before 5.15 ignores this filter (``CTA_STATUS_MASK`` in net/netfilter/nf_conntrack_netlink.c)."""
 _MAX_FILTERED = 4
-"""A filtered dump finds one address in one direction. For more addresses, one whole dump is quicker."""
+"""Filtered dumps are used for up to this many addresses. Each such dump finds only one address in one
+direction, so for more addresses, a single unfiltered dump is quicker.
+"""
 
 
 class Place(NamedTuple):
@@ -43,33 +49,36 @@ class Place(NamedTuple):
 
 
 class ConntrackEntry(NamedTuple):
-    """``original`` is the destination before DNAT, ``translated`` the destination after it.
-    ``source`` is the sender before SNAT, ``seen_as`` the sender after it."""
+    """A tracked connection, with both of its ends before and after NAT."""
 
-    original: Place
-    translated: Place
+    original: Place  # the destination before DNAT
+    translated: Place  # the destination after DNAT
     mark: int
-    source: Place
-    seen_as: Place
-    is_answered: bool
+    source: Place  # the sender before SNAT
+    seen_as: Place  # the sender after SNAT
+    is_answered: bool  # whether a reply was seen
 
 
 def forget_connections(to: Collection[IPv4Address | IPv6Address], mark: int, mask: int) -> None:
-    """Forget the connections with this mark to containers that have these addresses.
+    """Delete the entries of connections to the addresses ``to`` (after DNAT) whose mark is ``mark`` in the
+    bits of ``mask``.
 
-    The next packet of a client then goes to another container. Blocking. Raises OSError.
+    The next packet of such a connection's client can then go to another container. Blocking. Raises OSError.
     """
     marked = attribute(_MARK, struct.pack("!I", mark)) + attribute(_MASK, struct.pack("!I", mask))
     _forget(marked, lambda connection: connection.translated.address in to)
 
 
 def forget_udp(is_wrong: Callable[[ConntrackEntry], bool]) -> None:
-    """Delete some UDP entries. Blocking. Raises OSError."""
+    """Delete the UDP entries for which ``is_wrong`` returns True. Blocking. Raises OSError."""
     _forget(_ONLY_UDP, is_wrong)
 
 
 def forget_udp_to(destination: IPv4Address, unless_translated_to: IPv4Address) -> None:
-    """Delete UDP flows to this address. Blocking. Raises OSError."""
+    """Delete the UDP flows to ``destination``, except those that DNAT sends to ``unless_translated_to``.
+
+    Blocking. Raises OSError.
+    """
 
     def is_wrong(flow: ConntrackEntry) -> bool:
         return flow.original.address == destination and flow.translated.address != unless_translated_to
@@ -78,14 +87,17 @@ def forget_udp_to(destination: IPv4Address, unless_translated_to: IPv4Address) -
 
 
 def forget_udp_to_closed_ports(address: IPv4Address, open_ports: Collection[int]) -> None:
-    """Delete UDP flows that end at other ports of this address, after DNAT. Blocking. Raises OSError."""
+    """Delete the UDP flows that reach ``address``, after DNAT, at a port that is not in ``open_ports``.
+
+    Blocking. Raises OSError.
+    """
     _forget_udp_in_container(
         lambda flow: flow.translated.address == address and flow.translated.port not in open_ports
     )
 
 
 def _forget_udp_in_container(is_wrong: Callable[[ConntrackEntry], bool]) -> None:
-    """A dump walks the hash table of all namespaces, so a container without entries is spared that."""
+    """Skips the dump if this namespace has no entries: a dump walks the hash table of all namespaces."""
     if sysctl.read("netfilter/nf_conntrack_count") != "0":
         _forget(_ONLY_UDP, is_wrong, [socket.AF_INET])
 
@@ -97,7 +109,7 @@ def forget_udp_from(source: IPv4Address) -> None:
 
 
 def forget_unanswered(is_wrong: Callable[[ConntrackEntry], bool]) -> None:
-    """Delete some of the entries that have seen no reply. Blocking. Raises OSError."""
+    """Delete the entries without a reply for which ``is_wrong`` returns True. Blocking. Raises OSError."""
     _forget(_ONLY_UNANSWERED, lambda connection: not connection.is_answered and is_wrong(connection))
 
 
@@ -110,7 +122,8 @@ def forget_addresses(addresses: Collection[IPv4Address | IPv6Address]) -> None:
 
     for version, family in ((4, socket.AF_INET), (6, socket.AF_INET6)):
         packed = [address.packed for address in wanted if address.version == version]
-        if version == 4 and len(packed) <= _MAX_FILTERED:  # many kernels invert a filter for IPv6 addresses
+        # Filtered dumps are only for IPv4: many kernels invert the result of a filter for IPv6 addresses.
+        if version == 4 and len(packed) <= _MAX_FILTERED:
             for address, direction in product(packed, (_ORIGINAL, _REPLY)):
                 _forget(_only_from(address, direction), involves, [family])
         elif packed:
@@ -118,6 +131,7 @@ def forget_addresses(addresses: Collection[IPv4Address | IPv6Address]) -> None:
 
 
 def _only_from(ipv4: bytes, direction: int) -> bytes:
+    """The dump filter for entries whose tuple in this ``direction`` has this source address."""
     source = attribute(direction | NESTED, attribute(_ADDRESSES | NESTED, attribute(_SOURCE[0], ipv4)))
     return source + attribute(_FILTER | NESTED, attribute(direction, _FILTER_SOURCE))
 
@@ -128,8 +142,11 @@ def _forget(
     families: Collection[int] = (socket.AF_INET, socket.AF_INET6),
     content: re.Pattern[bytes] | None = None,
 ) -> None:
-    """Delete the entries that pass three filters: ``kernel_filter``, the attributes of the dump request;
-    ``content``, which searches the raw entry, because parsing is slow; and ``is_wrong``.
+    """Delete the entries that pass three filters, in this order:
+
+    - ``kernel_filter``: attributes of the dump request, which the kernel applies.
+    - ``content``: a pattern that must occur in the raw entry. It saves the slow parsing of most entries.
+    - ``is_wrong``: the exact test of the parsed entry.
     """
     with NetlinkSocket(NETFILTER) as kernel:
         for family in families:
@@ -138,28 +155,36 @@ def _forget(
                 if content is not None and not content.search(body):
                     continue
                 found = dict(attributes(body[_HEADER.size :]))
-                original = _place(found[_ORIGINAL], _DESTINATION, _DESTINATION_PORT)
-                translated = _place(found[_REPLY], _SOURCE, _SOURCE_PORT)
-                source = _place(found[_ORIGINAL], _SOURCE, _SOURCE_PORT)
-                seen_as = _place(found[_REPLY], _DESTINATION, _DESTINATION_PORT)
-                mark = int.from_bytes(found.get(_MARK, b""))
-                is_answered = bool(int.from_bytes(found[_STATUS]) & _SEEN_REPLY)
-                if not is_wrong(ConntrackEntry(original, translated, mark, source, seen_as, is_answered)):
-                    continue
-                identity = b"".join(
-                    attribute(kind | (NESTED if kind == _ORIGINAL else 0), found[kind])
-                    for kind in (_ORIGINAL, _ID, _ZONE)
-                    if kind in found
-                )
-                try:
-                    kernel.request(_DELETE, ACK, header + identity)
-                except OSError as error:
-                    if error.errno != errno.ENOENT:  # else it has ended meanwhile
-                        raise
+                if is_wrong(_parse_entry(found)):
+                    _delete_entry(kernel, header, found)
 
 
-def _place(direction: bytes, address: tuple[int, int], port: int) -> Place:
-    parts = dict(attributes(direction))
+def _parse_entry(found: dict[int, bytes]) -> ConntrackEntry:
+    original = _place(found[_ORIGINAL], _DESTINATION, _DESTINATION_PORT)
+    translated = _place(found[_REPLY], _SOURCE, _SOURCE_PORT)
+    source = _place(found[_ORIGINAL], _SOURCE, _SOURCE_PORT)
+    seen_as = _place(found[_REPLY], _DESTINATION, _DESTINATION_PORT)
+    mark = int.from_bytes(found.get(_MARK, b""))
+    is_answered = bool(int.from_bytes(found[_STATUS]) & _SEEN_REPLY)
+    return ConntrackEntry(original, translated, mark, source, seen_as, is_answered)
+
+
+def _delete_entry(kernel: NetlinkSocket, header: bytes, found: dict[int, bytes]) -> None:
+    identity = b"".join(
+        attribute(kind | (NESTED if kind == _ORIGINAL else 0), found[kind])
+        for kind in (_ORIGINAL, _ID, _ZONE)
+        if kind in found
+    )
+    try:
+        kernel.request(_DELETE, ACK, header + identity)
+    except OSError as error:
+        if error.errno != errno.ENOENT:  # ENOENT: the entry has gone since the dump
+            raise
+
+
+def _place(encoded_tuple: bytes, address: tuple[int, int], port: int) -> Place:
+    """One end of an encoded tuple. ``address`` and ``port`` are the attribute numbers of that end."""
+    parts = dict(attributes(encoded_tuple))
     addresses, ports = dict(attributes(parts[_ADDRESSES])), dict(attributes(parts[_PORTS]))
     packed = addresses.get(address[0]) or addresses[address[1]]
     return Place(ip_address(packed), int.from_bytes(ports.get(port, b"")))

@@ -1,8 +1,9 @@
 """Recognizes floating addresses, which software such as keepalived moves between hosts.
 
-The kernel has no mark for them. But they are added beside the host's own address, in ways that keep them from
-becoming a source: as a secondary or deprecated address, or with a host prefix (/32, /128).
-An address from DHCP or a router advertisement is the host's own, whatever it looks like.
+The kernel has no flag for them, so this is a heuristic. A floating address is added beside the host's own
+address, in a form that keeps it from becoming a source address: as a secondary or deprecated address, or with
+a host prefix (/32, /128). An address from DHCP or a router advertisement is always the host's own, even in
+such a form.
 """
 
 from collections.abc import Collection, Mapping
@@ -16,22 +17,28 @@ def floating_addresses(
     leased: Collection[Interface],
     sources: Collection[str],
 ) -> set[Interface]:
-    """The addresses that look floating, and in whose place the host has another.
+    """The addresses that have the form of a floating address, and that stand beside another address of the
+    host.
 
-    ``indexes``: the interface of each address. ``secondary``: those that the kernel marks as secondary or
-    deprecated. ``leased``: those with a limited lifetime. ``sources``: the source addresses for the internet.
+    That other address is either an own address whose subnet contains the floating address, or the host's
+    source address for the internet on the same interface.
+
+    ``indexes``: the interface index of each address. ``secondary``: the addresses that the kernel marks as
+    secondary or deprecated. ``leased``: the addresses with a limited lifetime. ``sources``: the host's source
+    addresses for the internet.
     """
     own_ips = {
         address.ip
         for address in indexes
         if address in leased or not (address in secondary or _has_host_prefix(address))
     }
-    additional = {address for address in indexes if address.ip not in own_ips}  # unnumbered links borrow one
+    # Compare only the IP: an unnumbered link repeats one of the host's own addresses, with a host prefix.
+    additional = {address for address in indexes if address.ip not in own_ips}
     subnets = {address.network for address in indexes.keys() - additional}
     uplinks = {(address.version, index) for address, index in indexes.items() if str(address.ip) in sources}
 
     def is_beside_source(address: Interface) -> bool:
-        """The floating addresses of hosting providers are outside of the host's subnet."""
+        """This finds the floating addresses of hosting providers, which are outside of the host's subnet."""
         return (address.version, indexes[address]) in uplinks and str(address.ip) not in sources
 
     return {

@@ -27,22 +27,22 @@ DEBOUNCE = 0.1
 """Seconds to wait for further changes after the first one; addresses often change together."""
 
 _INTERNET = ((socket.AF_INET, "192.0.2.1"), (socket.AF_INET6, "2001:db8::1"))
-"""A public address of each family."""
+"""An example address of each family. The route to it shows the host's source address for the internet."""
 _NEVER_A_SOURCE: dict[int, int] = {socket.AF_INET: 0x01, socket.AF_INET6: 0x20}
-"""IFA_F_SECONDARY and IFA_F_DEPRECATED."""
+"""By family, the flag of an address that is not chosen as a source: IFA_F_SECONDARY, IFA_F_DEPRECATED."""
 _NOT_LEASED = 0x80 | 0x20
-"""IFA_F_PERMANENT and IFA_F_DEPRECATED."""
+"""IFA_F_PERMANENT and IFA_F_DEPRECATED. An address with neither flag has a current lease."""
 _IPV6_ADDR_PREFERENCES, _IPV6_PREFER_SRC_PUBLIC = 72, 2
 
 Listener = Callable[[Mapping[Interface, Reach]], None]
 
 
 class OwnAddresses:
-    """Reports this host's addresses to ``listener``, at the start and after each change, in the order of
-    ``own_addresses``.
+    """Reports this host's addresses to ``listener``, at the first ``read`` and after each change. They are in
+    the order of ``own_addresses``.
 
-    ``bridge`` is tulle's bridge, whose addresses are left out. They may change too, so ``check_bridge`` is
-    called after every notification.
+    ``bridge`` is tulle's bridge, whose addresses are left out. Another process may change these too, so
+    ``check_bridge`` is called after every notification.
     """
 
     def __init__(self, listener: Listener, bridge: str, check_bridge: Callable[[], Awaitable[None]]) -> None:
@@ -60,7 +60,7 @@ class OwnAddresses:
                 check.request()
 
         with closing(Notifications(ROUTING, (ADDRESSES, IPV6_ADDRESSES), notified, check.request)):
-            check.request()  # they may have changed since ``read``
+            check.request()  # the addresses may have changed since ``read``
             await check.run(immediately=False)
 
     async def _update(self) -> None:
@@ -68,7 +68,7 @@ class OwnAddresses:
         await self._check_bridge()
 
     async def read(self) -> None:
-        """Report the current addresses, if they are new."""
+        """Report the current addresses, if they differ from the last report."""
         found = await asyncio.to_thread(_read_addresses)
         if found != self._known:
             in_order = await asyncio.to_thread(_in_order, found, self._bridge)
@@ -77,6 +77,8 @@ class OwnAddresses:
 
 
 class _Found(NamedTuple):
+    """The host's addresses as the kernel lists them, before they are classified."""
+
     addresses: set[tuple[Interface, int]]  # each with its ifindex
     sources: list[str]  # the source address for the internet, in each family
     secondary: set[Interface]  # secondary or deprecated
@@ -84,11 +86,12 @@ class _Found(NamedTuple):
 
 
 def own_addresses(bridge: str) -> list[Interface]:
-    """The addresses of this host, except the addresses on tulle's ``bridge`` and its WireGuard device.
+    """The addresses of this host, except IPv6 link-local addresses and the addresses on tulle's ``bridge``
+    and its WireGuard device.
 
-    IPv4 addresses come first, then the IPv6 addresses that are valid on more than one link. In each family,
-    the source address for packets to the internet is the first one. Addresses that other hosts can reach
-    follow, then floating addresses, and addresses on container bridges and on tunnels.
+    IPv4 addresses come before IPv6 addresses. In each family, the source address for packets to the internet
+    is first. Then come the other underlay addresses, floating addresses, and addresses on container bridges
+    and on tunnels.
     """
     return list(_in_order(_read_addresses(), bridge))
 
@@ -111,13 +114,13 @@ def _read_addresses() -> _Found:
 
 
 def _in_order(found: _Found, bridge: str) -> Mapping[Interface, Reach]:
-    """See ``own_addresses``."""
+    """Classify the addresses by their ``Reach``, and sort them as ``own_addresses`` describes."""
     with Rtnl() as rtnl:
         links = {link.index: link for link in list_links(rtnl)}
     own = [link.index for link in links.values() if link.name in (bridge, device_name(bridge))]
     link_reach = reach_of_links(links, own)
     assigned = [(address, index) for address, index in found.addresses if index in links and index not in own]
-    # If several interfaces have an address, the most useful one applies: it is sorted last.
+    # If several interfaces have the same address, the most useful interface is sorted last, and so wins.
     indexes = dict(sorted(assigned, key=lambda pair: (link_reach[pair[1]], pair[1]), reverse=True))
     reach = {address: link_reach[index] for address, index in indexes.items()}
     underlay = {address: index for address, index in indexes.items() if link_reach[index] is Reach.NETWORK}
@@ -143,5 +146,5 @@ def _source_address(family: socket.AddressFamily, destination: str) -> str:
 
 
 def _is_link_local(address: Address) -> bool:
-    """Only of IPv6. The host-side veth of each container on a Docker bridge has such an address."""
+    """Whether this is an IPv6 link-local address. They are ignored: each veth on a Docker bridge has one."""
     return address.family == socket.AF_INET6 and address.scope == netlink.SCOPE_LINK

@@ -43,7 +43,7 @@ def is_up(index: int) -> bool:
     """Whether this interface exists and is turned on. Raises OSError like ``index_of``."""
     named = _ioctl(_GET_NAME, _REQUEST.pack(b"", index))
     response = None if named is None else _ioctl(_GET_FLAGS, named)
-    return response is not None and bool(_REQUEST.unpack(response)[1] & 1)
+    return response is not None and bool(_REQUEST.unpack(response)[1] & 1)  # IFF_UP
 
 
 def has_ipv6(mtu: int = _MIN_IPV6_MTU) -> bool:
@@ -60,7 +60,7 @@ def uses_ipv6(mtu: int = _MIN_IPV6_MTU) -> bool:
 
 
 def is_there(name: str, index: int) -> bool:
-    """Whether the interface ``name`` still has this index; True if the lookup fails."""
+    """Whether the interface ``name`` still has this index. True if the lookup fails: unknown is not gone."""
     try:
         return index_of(name) == index
     except OSError:
@@ -68,6 +68,7 @@ def is_there(name: str, index: int) -> bool:
 
 
 def _ioctl(command: int, request: bytes) -> bytes | None:
+    """The kernel's response; None if the interface does not exist."""
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM | socket.SOCK_CLOEXEC) as any_socket:
         try:
             return fcntl.ioctl(any_socket, command, request)

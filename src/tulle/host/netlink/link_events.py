@@ -16,6 +16,8 @@ _MIN_SIZE = 16  # of ``struct ifinfomsg``, which has the link's index at the sam
 
 
 class LinkChanged(msgspec.Struct, frozen=True):
+    """A link was created or has changed."""
+
     link: Link
 
 
@@ -33,14 +35,17 @@ class LinkRemoved(msgspec.Struct, frozen=True):
 
 
 class QdiscChanged(msgspec.Struct, frozen=True):
-    """A link has got or lost its root qdisc."""
+    """A root qdisc was added to the link with this index, or removed from it."""
 
     index: int
     is_added: bool
 
 
 class FilterChanged(msgspec.Struct, frozen=True):
-    """A link has got a tc filter, or has lost a filter or a qdisc that may have had filters."""
+    """A tc filter was added to a link.
+
+    Without ``is_added``: a filter or a qdisc, which may have had filters, was removed.
+    """
 
     index: int
     is_added: bool
@@ -51,10 +56,11 @@ LinkEvent = LinkChanged | PortChanged | LinkRemoved | QdiscChanged | FilterChang
 
 class LinkWatcher:
     """Passes events to ``take`` in the running event loop, until it is closed. ``missed`` is called when
-    events were lost: the caller must then read the complete state.
+    events were lost: the caller must then read the complete state. ``is_watched`` selects links by their
+    index.
 
-    With ``only_removals``, it reports just those, immediately. Otherwise, events are delayed by up to
-    ``LATER``, and omit the veths of Docker's bridges. ``is_watched`` selects links by their index.
+    By default, events are delayed by up to ``LATER`` seconds, and the veths of Docker's bridges are left out.
+    With ``only_removals``, only ``LinkRemoved`` is reported, but immediately and for all watched links.
     """
 
     def __init__(
@@ -85,7 +91,8 @@ def link_events(data: bytes, is_watched: Callable[[int], object] = bool) -> Iter
     for kind, body in messages(data):
         if len(body) < _MIN_SIZE or not is_watched(index := int.from_bytes(body[4:8], "little")):
             continue
-        # A bridge reports its ports with the same types, but its own family. A port that leaves still exists.
+        # A bridge reports its ports with the same message types, but with the family AF_BRIDGE. Its DELLINK
+        # is ignored: the port has only left the bridge, and still exists.
         family = body[0]
         if kind == NEWLINK and family == socket.AF_UNSPEC:
             yield LinkChanged(Link.decode(Response(kind, body)))

@@ -15,8 +15,9 @@ _TUNNELS = frozenset(
     )
 )
 _STACKED = frozenset(("ipvlan", "ipvtap", "macsec", "macvlan", "macvtap", "vlan"))
-"""Interfaces that use another one."""
+"""Kinds of interfaces that send through a parent interface, and so have its reach."""
 _OF_PORTS = frozenset(("bond", "bridge", "team"))
+"""Kinds of interfaces that have ports, and so have the best reach of their ports."""
 _INSIDE = frozenset(("dummy", "ifb"))
 _LOOPBACK = "lo"
 
@@ -30,6 +31,7 @@ def reach_of_links(links: Mapping[int, Link], container_network: Iterable[int]) 
 
 
 def _find(index: int, links: Mapping[int, Link], known: dict[int, Reach]) -> Reach:
+    """The reach of one link. ``known`` caches the results."""
     if index not in known:
         known[index] = Reach.NETWORK  # provisional: ends the recursion if an interface refers to itself
         known[index] = _reach(links[index], links, known) if index in links else Reach.NETWORK
@@ -40,7 +42,7 @@ def _reach(link: Link, links: Mapping[int, Link], known: dict[int, Reach]) -> Re
     if link.kind in _TUNNELS:
         return Reach.TUNNEL
     if link.kind in _STACKED and link.peer_namespace is None:
-        return _find(link.peer, links, known)
+        return _find(link.peer, links, known)  # ``peer`` is the parent, in this namespace
     if link.kind in _OF_PORTS:
         return _reach_of_ports([port for port in links.values() if port.master == link.index], links, known)
     return Reach.INSIDE if link.kind in _INSIDE or link.name == _LOOPBACK else Reach.NETWORK

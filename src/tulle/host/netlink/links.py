@@ -10,7 +10,7 @@ def list_links(rtnl: Rtnl, kind: str = "") -> list[Link]:
 
 
 def bridge_ports(rtnl: Rtnl, bridge: int) -> list[Link]:
-    """Empty if there is no bridge with this index."""
+    """The ports of the bridge with this index; empty if there is no such bridge."""
     return [link for link in rtnl.dump(netlink.list_bridge_ports(bridge)) if link.master == bridge]
 
 

@@ -19,19 +19,20 @@ _REQUEST = 0x1
 _LIST_CHANGED = 0x10  # NLM_F_DUMP_INTR
 _ERROR, _DONE = 2, 3
 _SOL_NETLINK, _CAP, _EXPLAIN = 270, 10, 11
-"""Socket options. With NETLINK_CAP_ACK, errors do not repeat the request, which can be longer than the
-socket's queue. With NETLINK_EXT_ACK, they have a text.
+"""Socket options. With NETLINK_CAP_ACK, an error message does not repeat the request, which can be longer
+than the socket's queue. With NETLINK_EXT_ACK, it has a text that explains the error.
 """
 _EXPLAINED, _CAPPED = 0x200, 0x100
-"""Flags of an error message: it has a text; it repeats only the header of the request."""
+"""Flags of an error. ``_EXPLAINED``: it has a text. ``_CAPPED``: it repeats only the request's header."""
 _TEXT = 1  # NLMSGERR_ATTR_MSG
 _HEADER, _ATTRIBUTE = struct.Struct("=IHHII"), struct.Struct("=HH")
 _TIMEOUT = struct.pack("@ll", 60, 0)
-"""Seconds and microseconds to wait for an answer. When ``send`` returns, the kernel has executed the
-request."""
+"""A ``struct timeval``: the longest wait for a response. A response is normally there immediately, because
+the kernel executes a request during ``send``.
+"""
 _BUFFER_SIZE = 1 << 18
 _ATTEMPTS = 100
-"""How often a list is requested that changes all the time, as the routes of some routers do."""
+"""How often a dump is tried if its list keeps changing meanwhile, as the routes of some routers do."""
 
 
 class KernelRefused(OSError):
@@ -62,9 +63,9 @@ class NetlinkSocket:
         self._socket.close()
 
     def request(self, kind: int, flags: int, body: bytes) -> list[tuple[int, bytes]]:
-        """Send a request with ``ACK`` or ``DUMP``; returns type and body of each message of the response.
+        """Send a request with ``ACK`` or ``DUMP``. Returns the type and body of each message of the response.
 
-        A list is requested again if it changed meanwhile. Raises KernelRefused.
+        A dump is repeated if the kernel reports that the list has changed during it. Raises KernelRefused.
         """
         for _ in range(_ATTEMPTS):
             self._sequence += 1
@@ -101,14 +102,15 @@ class NetlinkSocket:
 
 
 def refusal_in(kind: int, flags: int, body: bytes) -> KernelRefused | None:
-    """The error in a message that ends a response; None for success."""
+    """The error in an acknowledgement, or in the message that ends a dump; None for success."""
+    # The body has the negative errno, then the repeated request, then attributes with the kernel's text.
     code = -struct.unpack_from("=i", body)[0]
     if not code:
         return None
     echoed = 0  # the bytes of the request that the kernel repeats
     if kind != _DONE:
         echoed = _HEADER.size if flags & _CAPPED else int.from_bytes(body[4:8], "little")
-    rest = body[4 + (echoed + 3 & ~3) :] if flags & _EXPLAINED else b""
+    rest = body[4 + ((echoed + 3) & ~3) :] if flags & _EXPLAINED else b""
     text = dict(attributes(rest)).get(_TEXT, b"").rstrip(b"\0").decode(errors="replace")
     return KernelRefused(code, text or os.strerror(code))
 

@@ -1,4 +1,6 @@
-"""Receives notifications from the kernel (netlink multicast groups)."""
+"""Receives notifications from the kernel (netlink multicast groups), and splits netlink datagrams into
+messages and attributes.
+"""
 
 import asyncio
 import errno
@@ -13,24 +15,24 @@ ROUTING, NETFILTER = 0, 12
 """Netlink families: routing (links, addresses, bridges) and nftables."""
 LINKS, PROGRAMS, MEMBERSHIPS = 1, 4, 26
 """Groups of ``ROUTING``: links, tc programs, and the members of multicast groups behind a bridge."""
-ADDRESSES, ROUTES, RULES, SETTINGS = 5, 7, 8, 24  # its groups for IPv4
+ADDRESSES, ROUTES, RULES, SETTINGS = 5, 7, 8, 24  # groups of ``ROUTING`` for IPv4
 IPV6_ADDRESSES, IPV6_ROUTES, IPV6_RULES = 9, 11, 19
 NFTABLES = 7
-"""The group of ``NETFILTER``."""
+"""The group of ``NETFILTER`` that reports changes of nftables."""
 
 _SOL_NETLINK, _ADD_MEMBERSHIP, _LISTEN_ALL_NSID = 270, 1, 8
 _NAMESPACE_ID = struct.Struct("=i")
 _ATTACH_EBPF = 50
 _HEADER = struct.Struct("=IHHII")
 _ATTRIBUTE = struct.Struct("=HH")
-_TYPE_BITS = 0x3FFF
+_TYPE_BITS = 0x3FFF  # an attribute's type without its flags
 _MAX_DATAGRAM_SIZE = 1 << 18
 _DATAGRAMS_PER_TURN = 64
 _PAUSED_QUEUE_SIZE = 1 << 20
 _NEWLINK, _DELLINK = 16, 17
-_TYPE_OFFSET, _ROUTE_OFFSET, _LINK_NAME_OFFSET = 4, 16, 32
+_TYPE_OFFSET, _ROUTE_OFFSET, _LINK_NAME_OFFSET = 4, 16, 32  # in a message, for socket filters
 _DOCKER_VETH_NAME = _ATTRIBUTE.pack(16, 3) + b"veth"
-"""The start of the attribute IFLA_IFNAME for "veth" and seven more characters."""
+"""How the attribute IFLA_IFNAME begins for Docker's veths, named "veth" and seven more characters."""
 
 LATER = 0.1
 """Seconds of ``pause`` for readers that are in no hurry. Connecting a container causes dozens of
@@ -42,8 +44,9 @@ class Notifications:
     """A subscription to netlink multicast groups: passes each datagram to ``take``, in the running event
     loop, until it is closed.
 
-    ``missed`` is called when notifications were lost because the socket's queue was full. When the queue is
-    empty, it is not read for ``pause`` seconds.
+    ``missed`` is called when notifications were lost because the socket's queue was full. With ``pause``, the
+    socket is not read for that many seconds after its queue was emptied, so that notifications are handled in
+    batches.
     """
 
     def __init__(
@@ -68,15 +71,18 @@ class Notifications:
         self._listen()
 
     def accept_only(self, kind: int) -> None:
-        """Let the kernel drop datagrams that begin with another type of message, if it can."""
+        """Have the kernel drop datagrams whose first message is not of this type, if it
+        accepts the filter.
+        """
         is_kind = (socket_filter.EQUAL, 0, 1, socket.htons(kind))
         load = (socket_filter.LOAD_HALF, 0, 0, _TYPE_OFFSET)
         socket_filter.attach(self._socket, [load, is_kind, socket_filter.TAKE, socket_filter.DROP])
 
     def ignore_bridge_containers(self) -> None:
-        """Let the kernel drop the messages about veths of Docker's bridges, if it can."""
-        # Drop NEWLINK and DELLINK messages whose name attribute starts with _DOCKER_VETH_NAME. The two middle
-        # numbers are the instructions to skip if equal, and if not: 5, 3 and 1 all jump to TAKE.
+        """Have the kernel drop the messages about the veths of Docker's bridges, if it accepts the filter."""
+        # Drop NEWLINK and DELLINK messages whose name attribute starts with _DOCKER_VETH_NAME. In a
+        # comparison, the second item is the number of instructions to skip if equal, and the third item the
+        # number to skip if not. The skips 5, 3 and 1 all jump to TAKE.
         program = [
             (socket_filter.LOAD_HALF, 0, 0, _TYPE_OFFSET),
             (socket_filter.EQUAL, 1, 0, socket.htons(_NEWLINK)),
@@ -126,14 +132,16 @@ class Notifications:
 
 
 class DefaultRouteNotifications(Notifications):
-    """Reports changed default routes in other network namespaces, each by its id (``Link.peer_namespace``).
+    """Calls ``changed`` when a default route changes in another network namespace. The argument is that
+    namespace's id, as in ``Link.peer_namespace``.
 
     Unlike a socket inside a namespace, this does not keep the namespace alive. Raises PermissionError without
     the capability NET_BROADCAST.
     """
 
     def __init__(self, changed: Callable[[int], None], missed: Callable[[], None]) -> None:
-        self._changed, self._namespace = changed, -1
+        self._changed = changed
+        self._namespace = -1  # the id of the namespace that the last datagram came from
         super().__init__(ROUTING, (ROUTES, IPV6_ROUTES), self._report, missed)
         try:
             self._socket.setsockopt(_SOL_NETLINK, _LISTEN_ALL_NSID, 1)
@@ -180,7 +188,7 @@ def sender(data: bytes) -> int:
 def attributes(body: bytes) -> Iterator[tuple[int, bytes]]:
     """The type and content of each attribute in (a part of) a message's body.
 
-    This happens hundreds of times for each new container, so it avoids function calls.
+    This runs hundreds of times for each new container, so it is written without calls of helper functions.
     """
     offset, last, unpack = 0, len(body) - 4, _ATTRIBUTE.unpack_from
     while offset <= last:

@@ -9,9 +9,10 @@ from tulle.host.netlink import interfaces
 DEFAULT_RESOLVER = IPv4Address("169.254.53.53")
 """The address of the DNS server and default gateway, on the bridge of every host."""
 RESOLVER_6 = IPv6Address("fd74:756c:6c65::53")
-"""The same for IPv6. The DNS server has it for queries that containers had sent to IPv6 addresses: see
-``tulle.host.dns.redirect_rules``."""
-_PORT = re.compile(r"t[el][0-9a-f]{12}\Z")
+"""The IPv6 counterpart of ``DEFAULT_RESOLVER``. DNS queries that containers send to IPv6 addresses are
+redirected to it: see ``tulle.host.dns.redirect_rules``.
+"""
+_CONTAINER_VETH = re.compile(r"t[el][0-9a-f]{12}\Z")
 
 
 def bridge_index(name: str) -> int:
@@ -24,12 +25,13 @@ def bridge_index(name: str) -> int:
 
 
 def device_name(bridge: str) -> str:
+    """The name of the WireGuard device that belongs to this bridge."""
     return f"{bridge}-wg"
 
 
 def is_container_veth(name: str) -> bool:
-    """Whether a link with this name is the host's end of a container's veth pair.
+    """Whether a link with this name is the host-side veth of a container.
 
-    Other links, such as the bridge, can have an alias of tulle, too.
+    The name decides, not the alias: other links, such as the bridge, can also have an alias from tulle.
     """
-    return _PORT.match(name) is not None
+    return _CONTAINER_VETH.match(name) is not None

@@ -1,12 +1,13 @@
-"""Reserves subnets so that other processes on this host do not use them.
+"""Reserves subnets with routes, so that Docker does not choose them for its own networks on this host.
 
-Docker takes the first of its subnets that overlaps no route of the host with link scope
-(``InferReservedNetworks`` in moby 28's libnetwork/netutils; ``CheckRouteOverlaps`` in 26). So a route to the
-last address of a subnet that is used elsewhere keeps Docker from taking it. No host has this *marker*
-address, so no packet is affected.
+Docker takes the first of its default subnets that overlaps none of the host's routes with link scope
+(``InferReservedNetworks`` in moby 28's libnetwork/netutils; ``CheckRouteOverlaps`` in 26). So tulle reserves
+one of these subnets with a route to its last address, the *marker*. No host has that broadcast address, so
+the route affects no packet.
 
-The same functions write routes to the local table, with which the host answers at the gateway addresses of
-container networks. All routes point to the bridge, and are removed with it.
+The same functions also write routes to the local table. These make the gateway addresses of container
+networks the host's own addresses. All routes point to the bridge (``bridge`` is its index), and are removed
+with it.
 """
 
 import errno
@@ -19,19 +20,20 @@ from tulle.host.netlink.requests import Request, Rtnl
 from tulle.networks.docker_subnets import overlapped
 
 METRIC = 6783
-"""Identifies our routes."""
+"""The metric by which tulle recognizes these routes."""
 
 
 def markers(taken: Iterable[IPv4Network], own: Iterable[IPv4Network]) -> set[IPv4Address]:
-    """The addresses that need a route, so that Docker uses none of the ``taken`` subnets.
+    """The marker of each of Docker's default subnets that overlaps one of the ``taken`` subnets.
 
-    ``own`` are this host's routes. A subnet that overlaps one gets no marker, which would hide an address.
+    ``own`` are this host's routes. A default subnet that overlaps one of them gets no marker, because the
+    marker's route could hide an address that the host uses.
     """
     return {subnet.broadcast_address for subnet in overlapped(taken) - overlapped(own)}
 
 
 def reserve(bridge: int, addresses: set[IPv4Address]) -> None:
-    """Replace the routes of all ``markers`` with these. Raises KernelRefused."""
+    """Add routes for exactly these ``markers``, and remove those of other markers. Raises KernelRefused."""
     set_routes(bridge, netlink.MAIN_TABLE, addresses)
 
 
@@ -41,7 +43,7 @@ def set_local_addresses(bridge: int, addresses: set[IPv4Address]) -> None:
 
 
 def local_addresses() -> set[IPv4Network]:
-    """The addresses of ``set_local_addresses``. Blocking. Raises OSError."""
+    """The addresses that ``set_local_addresses`` has set, as /32 networks. Blocking. Raises OSError."""
     with Rtnl() as rtnl:
         routes = rtnl.dump(netlink.list_routes(netlink.LOCAL_TABLE))
     return {IPv4Network(route.destination) for route in routes if route.metric == METRIC}
@@ -59,7 +61,7 @@ def set_routes(bridge: int, table: int, wanted: set[IPv4Address]) -> None:
 
 
 def change_routes(bridge: int, table: int, added: set[IPv4Address], removed: set[IPv4Address]) -> None:
-    """Like ``set_routes``, but other routes stay and are not read."""
+    """Add and remove the routes of single addresses. Unlike ``set_routes``, it does not read the table."""
     requests = [_route_request(netlink.NEWROUTE, bridge, table, address) for address in sorted(added)]
     requests += [_route_request(netlink.DELROUTE, bridge, table, address) for address in sorted(removed)]
     with Rtnl() as rtnl:

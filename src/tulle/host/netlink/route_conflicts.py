@@ -1,6 +1,8 @@
-"""Checks that the address range of containers does not overlap other routes of this host.
+"""Checks that the addresses of containers do not overlap other routes of this host.
 
-An overlap would make containers or the other network unreachable, so it is checked before anything is set up.
+An overlap would make either the containers or the other network unreachable, so it is checked before anything
+is set up. A route *hides* containers if it would capture the packets for them. Routes through tulle's
+``bridge`` are always ignored, because they are tulle's own.
 """
 
 import asyncio
@@ -36,7 +38,7 @@ class HostRoute(msgspec.Struct, frozen=True):
 
     @property
     def is_default(self) -> bool:
-        """VPNs override the default route with its two halves."""
+        """Whether this is a default route, or one of the two /1 routes with which VPNs override it."""
         return self.network.prefixlen <= 1
 
     def hides_part_of(self, subnet: IPv4Network) -> bool:
@@ -50,10 +52,10 @@ class HostRoute(msgspec.Struct, frozen=True):
 
 
 async def check_range(allocation_range: IPv4Network, bridge: str, joins: bool = False) -> None:
-    """Raise UserError (409) if the range overlaps a route of this host.
+    """Raise UserError (409) if the address range overlaps a route of this host.
 
-    Routes through ``bridge`` are ignored: a previous daemon added them. A host that ``joins`` others cannot
-    choose the range, so there only routes that hide containers count.
+    A host that ``joins`` an existing cluster cannot choose another range. So it is refused only for a route
+    that hides containers, not for every overlap.
     """
     routes = [route for route in await asyncio.to_thread(host_routes) if route.device != bridge]
     if joins:
@@ -71,24 +73,24 @@ async def check_range(allocation_range: IPv4Network, bridge: str, joins: bool = 
 async def hidden_part(
     allocation_range: IPv4Network, bridge: str, ignores: Callable[[str], bool] = lambda device: False
 ) -> str | None:
-    """The route of this host that would hide containers in this range, as a clause; None if there is none."""
+    """Describe a route that would hide containers in this range, for an error message; None if there is none.
+
+    ``ignores`` selects, by name, further devices whose routes are ignored.
+    """
     routes = [route for route in await asyncio.to_thread(host_routes) if not ignores(route.device)]
     hiding = (route for route in routes if route.device != bridge and route.hides_part_of(allocation_range))
     return find_overlap(allocation_range, hiding)
 
 
 def describe_hidden(allocation_range: IPv4Network, bridge: str, routes: Iterable[HostRoute]) -> str | None:
-    """A warning about a route that covers addresses in the range; None if there is none."""
+    """A warning if one of these routes hides containers in the range; otherwise None."""
     others = (route for route in routes if route.device != bridge and route.hides_part_of(allocation_range))
     problem = find_overlap(allocation_range, others)
     return f"{problem}: containers and that network do not reach each other" if problem else None
 
 
 async def check_subnet(subnet: IPv4Network, bridge: str) -> None:
-    """Raise UserError (409) if this host uses addresses of a new network's subnet itself.
-
-    Routes through ``bridge`` are ignored: they reserve the subnets of other networks.
-    """
+    """Raise UserError (409) if a route of this host would hide the containers in a new network's subnet."""
     for route in await asyncio.to_thread(host_routes):
         if route.device != bridge and route.hides_part_of(subnet):
             raise UserError(
@@ -99,9 +101,10 @@ async def check_subnet(subnet: IPv4Network, bridge: str) -> None:
 
 
 async def check_exposed(address: IPv4Interface, bridge: str, peers: Iterable[str]) -> None:
-    """Raise UserError (409) if other networks or hosts became unreachable with ``address`` on ``bridge``.
+    """Raise UserError (409) if adding ``address`` to ``bridge`` would make other networks or hosts
+    unreachable.
 
-    ``peers`` are the addresses of other hosts and of DNS servers.
+    ``peers`` are the addresses that must stay reachable: of other hosts and of DNS servers.
     """
     routes = await asyncio.to_thread(host_routes)
     for route in routes:
@@ -117,7 +120,7 @@ async def check_exposed(address: IPv4Interface, bridge: str, peers: Iterable[str
 
 
 def find_overlap(allocation_range: IPv4Network, routes: Iterable[HostRoute]) -> str | None:
-    """The problem with this range, as a clause; None if there is none. Default routes are ignored."""
+    """Describe the first route that overlaps the range; None if there is none. Default routes are ignored."""
     for route in routes:
         if not route.is_default and route.network.overlaps(allocation_range):
             return (
@@ -148,9 +151,10 @@ def host_routes() -> list[HostRoute]:
 
 
 def changes_subnet(data: bytes) -> bool:
-    """Whether a notification is about a route without a router, such as a new interface's route.
+    """Whether a notification is about a directly connected route, such as a new interface's route.
 
-    Hosts with a routing protocol receive many about other routes, and tulle adds one for each container.
+    Two frequent kinds do not count: routes through a router, which a routing protocol changes often, and
+    tulle's own new routes, of which there is one for each container.
     """
     return any(
         body[_SCOPE] != _THROUGH_ROUTER and not _adds_own_route(kind, body) for kind, body in messages(data)

@@ -20,7 +20,11 @@ def rule_request(
     destination_length: int = 0,
     **keywords: Unpack[RuleKeywords],
 ) -> Request:
-    """``kind``: NEWRULE fails with EEXIST if the rule exists, and DELRULE with ENOENT if none matches."""
+    """A request to add (``kind`` NEWRULE) or delete (DELRULE) a rule.
+
+    NEWRULE fails with EEXIST if the rule exists, and DELRULE with ENOENT if no rule matches. The two lengths
+    are the prefix lengths of the keywords ``source`` and ``destination``.
+    """
     lengths = {"src_len": source_length, "dst_len": destination_length}
     fields = {"family": family, **{key: bits for key, bits in lengths.items() if bits}, "action": action}
     flags = CREATE | EXCL if kind == NEWRULE else 0
@@ -28,9 +32,9 @@ def rule_request(
 
 
 def delete_rule(rule: RoutingRule) -> Request:
-    """Remove a rule that was listed; one that is gone is no error."""
+    """Remove a rule that ``list_rules`` has returned; a missing one is a tolerated error."""
     keywords = rule.attributes.copy()
-    # The other attributes identify a tulle rule, and omitted ones match any value.
+    # Leave out four attributes that tulle's rules do not use. An omitted attribute matches any value.
     keywords["outgoing"] = keywords["l3mdev"] = keywords["suppress_group"] = keywords["suppress_prefix"] = (
         None
     )

@@ -1,4 +1,4 @@
-"""Reads and writes sysctls of a network namespace."""
+"""Reads and writes the sysctls below ``net`` in the calling thread's network namespace."""
 
 import os
 from collections.abc import Mapping
@@ -6,15 +6,16 @@ from collections.abc import Mapping
 from tulle.errors import UserError
 
 _MOUNTED = "/host/sysctl/net"
-"""An unprivileged pod has a read-only /proc/sys, and runtimes refuse mounts there. Like the original, this
-mount shows the network namespace of the calling thread."""
+"""Where a pod has a writable mount of /proc/sys/net. An unprivileged pod's /proc/sys is read-only, and
+runtimes refuse mounts there. Like the original, this mount shows the network namespace of the calling thread.
+"""
 _ROOT = _MOUNTED if os.path.isdir(_MOUNTED) else "/proc/sys/net"
 _MAX_VALUE_SIZE = 4096
 
 
 def read(name: str) -> str | None:
     """The value of a setting below ``net`` (``ipv4/ip_forward``); None if the kernel does not have it."""
-    try:  # this happens often, and a Path takes several times as long
+    try:  # reads are frequent, and ``Path.read_text`` takes several times as long
         file = os.open(f"{_ROOT}/{name}", os.O_RDONLY | os.O_CLOEXEC)
     except FileNotFoundError:
         return None
@@ -35,7 +36,7 @@ def trigger(name: str) -> None:
 def write(settings: Mapping[str, str]) -> None:
     """Change settings, and ignore those that the kernel does not have, for example without IPv6.
 
-    Raises UserError if a value is refused, for example on a read-only /proc/sys that has another one.
+    Raises UserError if a write fails, as on a read-only /proc/sys, unless the setting already has the value.
     """
     for name, value in settings.items():
         try:

@@ -25,8 +25,9 @@ class Link(msgspec.Struct, frozen=True):
     name: str
     alias: str = ""
     master: int = 0  # the index of its bridge
-    peer: int = 0  # the index of the other end of a veth pair
-    peer_namespace: int | None = None  # the kernel's id for it; -1: it is being removed; None: this namespace
+    peer: int = 0  # the index of the other end of a veth pair, or of a VLAN's parent
+    # The kernel's id of the namespace with ``peer``. None: this namespace. -1: it is being removed.
+    peer_namespace: int | None = None
     kind: str = ""  # such as "veth"; "" for a network card
     flags: int = IFF_UP | _IFF_LOWER_UP
     mac: str = ""
@@ -35,9 +36,9 @@ class Link(msgspec.Struct, frozen=True):
     group: int = 0
     altname: str = ""
     hardware_type: int = 0  # ARPHRD_*
-    up_count: int = 0  # how often it has got a carrier
-    encoded_options: bytes = b""
-    encoded_port_options: bytes = b""
+    up_count: int = 0  # how often its carrier has come up
+    encoded_options: bytes = b""  # the options of its ``kind``, which are only decoded on demand
+    encoded_port_options: bytes = b""  # the same for its options as a bridge port
 
     @classmethod
     def decode(cls, found: Response) -> Self:
@@ -76,19 +77,19 @@ class Link(msgspec.Struct, frozen=True):
         return Decoded(self.encoded_options).get_attr(name)
 
     def other_options(self, wanted: Mapping[BridgeOption, int]) -> dict[BridgeOption, int]:
-        """The ``wanted`` options of its ``kind`` that have another value."""
+        """Of the ``wanted`` bridge options, those whose current value differs. Each has its wanted value."""
         return _different(wanted, self.encoded_options)
 
     def other_port_options(self, wanted: Mapping[PortOption, int]) -> dict[PortOption, int]:
-        """The ``wanted`` options that have another value in its bridge."""
+        """Like ``other_options``, for this link's options as a port of its bridge."""
         other = _different(wanted, self.encoded_port_options)
-        if not self.has_carrier:  # the bridge itself disables such a port, and enables it again
+        if not self.has_carrier:  # the bridge disables a port without a carrier until the carrier returns
             other.pop(PortOption.STATE, None)
         return other
 
 
 def _different[Option: str](wanted: Mapping[Option, int], encoded: bytes) -> dict[Option, int]:
-    """Options that this kernel does not know are ignored."""
+    """The ``wanted`` options that have another value in ``encoded``. Absent options are ignored."""
     found = Decoded(encoded) if wanted else _NOTHING
     return {name: value for name, value in wanted.items() if found.get_attr(name) not in (None, value)}
 
@@ -130,6 +131,8 @@ class Address(msgspec.Struct, frozen=True):
 
 
 class Route(msgspec.Struct, frozen=True):
+    """An entry of a routing table. ``link`` is the index of its outgoing interface."""
+
     destination: str = ""
     prefix_length: int = 0
     link: int = 0
