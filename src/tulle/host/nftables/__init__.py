@@ -1,7 +1,9 @@
 """Reads and changes nftables through netlink, without the ``nft`` command. It knows none of tulle's rules.
 
-Changes (``commands``) and rules (``expressions``) are data, which ``command_encoder``, ``set_elements`` and
-``encoder`` translate for the kernel. Other packages use ``nft``, which builds commands and applies them in
-one transaction of ``nfnetlink``. ``early_exit`` rearranges base chains for speed. ``owned_table`` keeps a
-table as tulle wrote it.
+- ``commands`` and ``expressions``: changes and rules, as plain data.
+- ``command_encoder``, ``set_elements`` and ``encoder``: translate that data into netlink messages.
+- ``nfnetlink``: sends the messages in one transaction, and reads tables.
+- ``nft``: what other packages call to build commands and apply them.
+- ``early_exit``: rearranges base chains for speed.
+- ``owned_table``: notices when another process changes a table that tulle wrote.
 """

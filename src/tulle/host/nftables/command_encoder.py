@@ -44,6 +44,7 @@ _TABLE_VERBS = {
 _HOOKS = {"prerouting": 0, "input": 1, "forward": 2, "output": 3, "postrouting": 4}
 _TYPES = {
     "ipv4_addr": IPV4,
+    # nft numbers a concatenated type with six bits for each part.
     IPV4_PAIR: IPV4._replace(number=IPV4.number << 6 | IPV4.number, length=2 * IPV4.length),
     "ipv6_addr": IPV6,
     "ether_type": ETHER_TYPE,
@@ -52,7 +53,7 @@ _TYPES = {
 }
 _FLAG_BITS = {"interval": 4, "timeout": 0x10, "dynamic": 0x20}
 _ANONYMOUS, _MAP = 3, 8
-"""Flags of sets. An anonymous set belongs to one rule, and its elements never change."""
+"""Flags of sets. An anonymous set belongs to one rule, and is constant: ``_ANONYMOUS`` has both flags."""
 _ANONYMOUS_NAME = "__set%d"  # the kernel fills in a number
 _MAX_COMMENT_LENGTH = 127
 
@@ -72,7 +73,11 @@ def encode(commands: Iterable[Command]) -> list[Message]:
 
 
 def encode_accept(family: str, comment: str, expressions: Sequence[Expression]) -> bytes:
-    """The attributes of a rule without its table and chain. It cannot use anonymous sets."""
+    """Encode the comment and expressions of a rule for another process's chain, such as an accept rule.
+
+    The caller adds the attributes for the table and chain. Raises ValueError if the rule needs an anonymous
+    set.
+    """
 
     def refuse(_members: Members) -> bytes:
         raise ValueError("a set belongs to a table")
@@ -81,7 +86,10 @@ def encode_accept(family: str, comment: str, expressions: Sequence[Expression]) 
 
 
 class _ContentsEncoder:
-    """Encodes the objects of one table. ``set_ids`` identify the new sets within the transaction."""
+    """Encodes the objects of one table.
+
+    ``set_ids`` yields a number for each new set, by which later messages of the same transaction refer to it.
+    """
 
     def __init__(self, contents: Contents, set_ids: Iterator[int]) -> None:
         self._contents, self._set_ids = contents, set_ids
@@ -148,7 +156,7 @@ class _ContentsEncoder:
 
 
 def _set_attributes(kind: Type, flags: int, ident: int, size: int) -> bytes:
-    """What all sets have. The user data tells `nft list` the byte order of the elements."""
+    """The attributes that every set has. The user data tells `nft list` the byte order of the elements."""
     body = number(_SET_FLAGS, flags) + number(_SET_KEY_TYPE, kind.number) + number(_SET_KEY_LEN, kind.length)
     if size:
         body += nested(_SET_DESC, number(_SET_DESC_SIZE, size))
@@ -156,17 +164,18 @@ def _set_attributes(kind: Type, flags: int, ident: int, size: int) -> bytes:
     return body + number(nfnetlink.SET_ID, ident) + attribute(_SET_USERDATA, byte_order)
 
 
-@lru_cache(4096)  # the maps of published ports have the same keys
+@lru_cache(4096)  # the maps of all published ports use the same keys
 def _key(key: bytes) -> bytes:
     return nfnetlink.element(key)
 
 
-@lru_cache(256)  # and each has few values
+@lru_cache(256)  # each of these maps repeats a few values
 def _value(value: bytes) -> bytes:
     return nested(_SET_ELEM_DATA, attribute(_DATA_VALUE, value))
 
 
 def _rule_content(comment: str, expressions: bytes) -> bytes:
+    """A rule's encoded expressions and its comment, which nft keeps in user data: type, length, text."""
     content = comment.encode()[:_MAX_COMMENT_LENGTH] + b"\0"
     userdata = attribute(nfnetlink.RULE_USERDATA, bytes([0, len(content)]) + content) if comment else b""
     return nested(nfnetlink.RULE_EXPRESSIONS, expressions) + userdata

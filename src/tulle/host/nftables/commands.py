@@ -12,14 +12,14 @@ import msgspec
 from tulle.host.nftables.expressions import Expression
 
 IPV4_PAIR = "ipv4_addr . ipv4_addr"
-"""The type of a set whose members only its rules add."""
+"""The type of a set of pairs of IPv4 addresses. It can have no initial elements: only rules add them."""
 
 Rule = tuple[str, str, list[Expression]]
 """Chain, comment ("" for none) and expressions."""
 
 
 class Chain(NamedTuple):
-    """A chain. Without a ``hook``, other chains jump to it."""
+    """A chain. With a ``hook``, it is a base chain. Without one, only other chains jump to it."""
 
     name: str
     hook: str = ""
@@ -28,7 +28,10 @@ class Chain(NamedTuple):
 
 
 class Set(NamedTuple):
-    """A named set. Its ``options`` are "flags", "size", and "timeout" in seconds."""
+    """A named set.
+
+    ``kind`` is the type of its elements. ``options`` may have "flags", "size" and "timeout" (seconds).
+    """
 
     name: str
     kind: str

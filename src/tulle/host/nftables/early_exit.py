@@ -1,13 +1,15 @@
 """Lets the host's own packets leave a base chain after a few comparisons, instead of passing all its rules.
 
-For example, if each rule of ``input`` is for port 53 or for packets from the bridge, the rules move to the
-chain ``input_rules``, and ``input`` only sends these two kinds of packets there. These *selectors* are
-derived from the rules: every rule that has an effect requires one of them. So no packet can skip a drop, and
-a new rule without a selector only costs the chain its early exit.
+For example, assume that each rule of ``input`` is either for port 53 or for packets from the bridge. Then the
+rules move to a new chain ``input_rules``, and ``input`` gets two rules that send only these two kinds of
+packets there. Their conditions are the *selectors*.
 
-Other packets reach the end of the base chain. That is cheaper than a rule that accepts them, and needs no
-"!=" on ports. When nft 1.0.6 loads a saved ruleset, it merges two such comparisons, and changes their
-meaning.
+The selectors are derived from the rules: every rule that has an effect must require one of them. So no packet
+can skip a drop. If a new rule requires no selector, its chain is simply left as it is.
+
+All other packets run off the end of the base chain. That is cheaper than a rule that accepts them early. It
+also needs no "!=" on ports: when nft 1.0.6 loads a saved ruleset, it merges two such comparisons, and changes
+their meaning.
 """
 
 from collections.abc import Iterable, Mapping, Sequence
@@ -19,34 +21,39 @@ from tulle.host.nftables.nft import Rule
 
 SUFFIX = "_rules"
 _MAX_SINGLE_PORTS = 3
-"""More ports with the same high byte are selected by that byte. The kernel inlines the comparison of a byte
-or a port (``nft_do_chain``); a range takes as long as ten of these, and a lookup in a set longer."""
+"""If more ports than this have the same high byte, one selector compares that byte instead of each port.
+
+The kernel inlines the comparison of a byte or a port (``nft_do_chain``). A range takes as long as ten such
+comparisons, and a lookup in a set even longer.
+"""
 _ENDS = {"dport": ("to", 16), "sport": ("from", 0)}
-"""The word for comments, and the port's offset in bits."""
+"""For the destination and the source port: the word for rule comments, and the port's offset in bits."""
 
 
 def with_early_exits(
     rules: Iterable[Rule], chains: Iterable[str], selectors: Mapping[str, Expression]
 ) -> list[Rule]:
-    """Move each of these base chains' rules behind its selectors, where that saves comparisons.
+    """Return all rules, with those of each base chain in ``chains`` moved behind selectors. A chain stays
+    unchanged unless it needs fewer selectors than it has rules with an effect.
 
-    ``selectors``: conditions that other traffic rarely meets, by the comment for their rule. Ports are
-    always used as such.
+    ``selectors``: the available conditions, which other traffic rarely meets. The key is the comment for the
+    selector's rule. Ports need not be listed: any port that a rule compares can be a selector.
     """
     result = list(rules)  # each is (chain, comment, expressions)
     for chain in chains:
         effective = [rule for rule in result if rule[0] == chain and _has_effect(rule)]
         needed = _covering(effective, selectors)
         if 0 < len(needed) < len(effective):
-            called = chain + SUFFIX
-            result = [(called, *rule[1:]) if rule[0] == chain else rule for rule in result]
-            result += [(chain, comment, [selector, goto(called)]) for comment, selector in needed.items()]
+            inner = chain + SUFFIX
+            result = [(inner, *rule[1:]) if rule[0] == chain else rule for rule in result]
+            result += [(chain, comment, [selector, goto(inner)]) for comment, selector in needed.items()]
     return result
 
 
 def _covering(rules: Iterable[Rule], selectors: Mapping[str, Expression]) -> dict[str, Expression]:
-    """The selectors that together cover all these rules; empty if a rule has no selector."""
-    # Each rule's choices, as the sets of names or ports that would cover it. Rules with few choices decide.
+    """The selectors that together cover all these rules, by comment; empty if a rule has no selector."""
+    # Choose greedily, beginning with the rules that have the fewest alternatives. If the selectors so far do
+    # not cover a rule, add its first alternative.
     choices = sorted((_choices(_conditions(rule), selectors) for rule in rules), key=len)
     if not all(choices):
         return {}
@@ -54,21 +61,27 @@ def _covering(rules: Iterable[Rule], selectors: Mapping[str, Expression]) -> dic
     for options in choices:
         if not any(option <= used for option in options):
             used |= options[0]
+    # Turn the chosen names and ports into conditions.
     needed = {name: selector for name, selector in selectors.items() if name in used}
     for end, (word, offset) in _ENDS.items():
         ports = sorted(each[1] for each in used if isinstance(each, tuple) and each[0] == end)
         for high, group in groupby(ports, lambda port: port >> 8):
-            if len(near := list(group)) > _MAX_SINGLE_PORTS:
+            same_high_byte = list(group)
+            if len(same_high_byte) > _MAX_SINGLE_PORTS:
                 needed[f"{word} ports {high << 8}-{high << 8 | 255}"] = match(transport(offset, 8), high)
             else:
-                needed |= {f"{word} port {port}": match(field("th", end), port) for port in near}
+                needed |= {f"{word} port {port}": match(field("th", end), port) for port in same_high_byte}
     return needed
 
 
 def _choices(
     conditions: Sequence[Expression], selectors: Mapping[str, Expression]
 ) -> list[set[str | tuple[str, int]]]:
-    """Ports come first, because they are compared faster than interfaces, marks and connections."""
+    """The alternative ways to select all packets that meet a rule's conditions.
+
+    Each alternative is a set of selectors: the name of one of ``selectors``, or ports such as ``("dport",
+    53)``. Ports come first, because they are compared faster than interfaces, marks and connections.
+    """
     found: list[set[str | tuple[str, int]]] = [
         {(end, port) for port in ports} for end in _ENDS if (ports := _ports(conditions, end))
     ]
@@ -89,6 +102,7 @@ def _implies(condition: Expression, selector: Expression) -> bool:
 
 
 def _masked(left: Expression) -> tuple[Expression, int]:
+    """Split ``value & mask`` into the value and the mask. Without "&", the mask has all bits."""
     where, mask = left.get("&", (left, -1))
     return where, mask
 
@@ -104,7 +118,7 @@ def _has_effect(rule: Rule) -> bool:
 
 
 def _ports(conditions: Iterable[Expression], end: str) -> Sequence[int]:
-    """The ports to which these conditions limit a rule; empty if they do not list any."""
+    """The ports to which these conditions limit a rule's ``end`` ("dport" or "sport"); empty if none."""
     fields = [field(protocol, end) for protocol in ("th", "tcp", "udp")]
     for condition in conditions:
         match condition["match"]:

@@ -1,4 +1,8 @@
-"""Builds nftables expressions in JSON."""
+"""Builds the conditions and actions of nftables rules, as dicts in the format of `nft --json`.
+
+A rule is a list of them: ``[match(field("tcp", "dport"), 80), ACCEPT]`` is ``tcp dport 80 accept``. The
+manual page libnftables-json describes the format, and ``encoder`` translates it for the kernel.
+"""
 
 from collections.abc import Mapping, Sequence
 from ipaddress import IPv4Network, IPv6Network
@@ -28,12 +32,12 @@ def field(protocol: str, name: str) -> Expression:
 
 
 def transport(offset: int, length: int) -> Expression:
-    """Bits of a packet, counted from the beginning of its TCP or UDP header."""
+    """``length`` bits of a packet, at an ``offset`` in bits from the beginning of its TCP or UDP header."""
     return {"payload": {"base": "th", "offset": offset, "len": length}}
 
 
 def network_header(offset: int, length: int) -> Expression:
-    """Bits of a packet, counted from the beginning of its IP header, of either version."""
+    """Like ``transport``, counted from the beginning of the IPv4 or IPv6 header."""
     return {"payload": {"base": "nh", "offset": offset, "len": length}}
 
 
@@ -67,8 +71,9 @@ def prefix(network: IPv4Network | IPv6Network) -> Expression:
 
 
 def span(subnet: IPv4Network | IPv6Network) -> Expression:
-    """The addresses of a subnet as a range. It replaces ``prefix`` for conntrack addresses, of which the
-    kernel cannot load a prefix.
+    """The addresses of a subnet as a range.
+
+    Use it instead of ``prefix`` for conntrack addresses, because the kernel cannot load only a part of these.
     """
     return {"range": [str(subnet[0]), str(subnet[-1])]}
 
@@ -92,7 +97,7 @@ def route(result: str) -> Expression:
 
 
 def hashed(fields: Sequence[Expression], below: int) -> Expression:
-    """A number below this limit that depends on these header fields, the same on all hosts."""
+    """A hash of these header fields, from 0 to ``below`` - 1. All hosts compute the same hash."""
     return {"jhash": {"mod": below, "seed": 1, "expr": {"concat": list(fields)}}}
 
 
@@ -108,7 +113,9 @@ HAS_NO_REVERSE_PATH = match({"fib": {"result": "oif", "flags": ["saddr", "iif"]}
 """Match packets whose source has no route through the interface on which they arrive."""
 
 HAS_SOCKET = match({"socket": {"key": "transparent"}}, {"range": [0, 1]})
-"""Match arriving packets that a local socket waits for. Some kernels lack it (``nft_socket``)."""
+"""Match arriving packets for which there is a local socket. The range accepts any value of "transparent", so
+only the socket's existence matters. Some kernels lack the module for this (``nft_socket``).
+"""
 
 TCP_UDP = match(meta("l4proto"), any_of(["tcp", "udp"]))
 _SYN, _ACK = 0x02, 0x10

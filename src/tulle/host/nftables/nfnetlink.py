@@ -1,4 +1,8 @@
-"""Reads and changes nftables tables through netlink, in one transaction."""
+"""The netlink socket for nftables: it reads tables, and executes encoded changes as one atomic transaction.
+
+Message types and attribute numbers are those of linux/netfilter/nf_tables.h. A *member* or element is one
+entry of a set, as encoded attributes.
+"""
 
 import errno
 import os
@@ -27,7 +31,7 @@ OBJECT_NAME, OBJECT_TYPE, OBJECT_DATA = 2, 3, 4
 COUNTER_OBJECT, COUNTER_PACKETS = 1, 2
 FAMILIES = {"inet": 1, "ip": 2, "netdev": 5, "bridge": 7, "ip6": 10}
 NAME, TABLE = 1, 1
-"""The attribute with the name of a table: of the table itself, and of the objects in it."""
+"""The attributes with a table's name: ``NAME`` in the table itself, ``TABLE`` in its objects."""
 SET_NAME, SET_ID, ELEMENTS = 2, 10, 3
 CHAIN_NAME, CHAIN_HOOK, CHAIN_POLICY, CHAIN_COUNTERS = 3, 4, 5, 8
 RULE_CHAIN, RULE_HANDLE, RULE_EXPRESSIONS, RULE_POSITION, RULE_USERDATA = 2, 3, 4, 6, 7
@@ -37,15 +41,15 @@ _GENERATION_ID = 1
 
 CREATE, APPEND = 0x400, 0x800
 ECHO = 0x8
-"""The kernel replies with the new object, as it would list it."""
+"""A request flag: the kernel replies with an *echo*, the new object as it would list it."""
 
 _ELEMENTS_PER_MESSAGE = 1000
-"""An element has up to 48 bytes."""
+"""An element has up to 48 bytes, so this many fit into one attribute of 64 KB."""
 _MIN_BUFFER_SIZE = 1 << 17
 _ECHO_SIZE = 1 << 14
 """Bytes of the receive queue that one echo may take."""
-_ERROR = 2  # the type of acknowledgements too, with the code 0
-_SUBSYSTEM = 10
+_ERROR = 2  # NLMSG_ERROR. With the code 0, it is an acknowledgement
+_SUBSYSTEM = 10  # NFNL_SUBSYS_NFTABLES, the upper byte of each message type
 GETTABLE, _GETGEN = 1, 16
 _BEGIN, _END = 16, 17  # the messages around a transaction
 _GENERIC = struct.Struct(">BBH")  # ``struct nfgenmsg``: family, version, resource ID
@@ -81,7 +85,7 @@ class NftSocket(NetlinkSocket):
         return self._get(kind, DUMP, family, body)
 
     def _get(self, kind: int, flags: int, family: int, body: bytes) -> list[Message]:
-        """Nothing if the table, chain or set in ``body`` does not exist."""
+        """Read objects. Returns an empty list if the table, chain or set in ``body`` does not exist."""
         try:
             responses = self.request(kind | _SUBSYSTEM << 8, flags, _GENERIC.pack(family, 0, 0) + body)
         except KernelRefused as refusal:
@@ -94,29 +98,36 @@ class NftSocket(NetlinkSocket):
         return bool(self._get(GETTABLE, ACK, family, attribute(TABLE, name_bytes(name))))
 
     def generation(self) -> bytes:
-        """A number that changes with every change of any table."""
+        """The kernel's generation number, in big-endian bytes.
+
+        Every transaction on any table increases it.
+        """
         return b"".join(
             dict(attributes(message.body)).get(_GENERATION_ID, b"")
             for message in self._get(_GETGEN, ACK, 0, b"")
         )
 
     def reserve_echoes(self, count: int) -> bool:
-        """Make room for the replies to so many requests with ``ECHO``. Returns False if there is none."""
+        """Enlarge the receive buffer for ``count`` echoes. Returns False if it cannot be that large."""
         return set_buffer_size(self._socket, socket.SO_RCVBUF, _MIN_BUFFER_SIZE + count * _ECHO_SIZE)
 
     def change(self, messages: Sequence[Message]) -> list[Attributes]:
-        """Execute all requests or none. Returns the rules that were added with ``ECHO``, which needs
-        ``reserve_echoes``. Raises OSError with the first error."""
+        """Execute all requests or none. Raises OSError with the first error.
+
+        Returns the echoes of the rules that were added with ``ECHO``. Call ``reserve_echoes`` for them first.
+        """
         if not messages:
             return []
+        # The sequence numbers of the batch's opening message and of its last request. Only the last request
+        # asks for an acknowledgement.
         begin = self._sequence + 1
+        last = begin + len(messages)
         batch = _GENERIC.pack(0, 0, _SUBSYSTEM)
         requests = [encode(_BEGIN, 0, begin, batch)]
         for number, message in enumerate(messages, begin + 1):
-            flags = message.flags | (ACK if number == begin + len(messages) else 0)
+            flags = message.flags | (ACK if number == last else 0)
             body = _GENERIC.pack(message.family, 0, 0) + message.body
             requests.append(encode(message.kind | _SUBSYSTEM << 8, flags, number, body))
-        last = begin + len(messages)
         requests.append(encode(_END, 0, last + 1, batch))
         self._sequence = last + 1
         data = b"".join(requests)
@@ -127,6 +138,10 @@ class NftSocket(NetlinkSocket):
                 " sysctl net.core.wmem_max on its host",
             )
         self._socket.send(data)
+        return self._await_transaction(begin, last)
+
+    def _await_transaction(self, begin: int, last: int) -> list[Attributes]:
+        """Read the responses to the batch with these sequence numbers, and return its echoed rules."""
         errors: list[int] = []
         echoed: list[Attributes] = []
         while True:
@@ -149,9 +164,10 @@ class NftSocket(NetlinkSocket):
         return [dict(attributes(message.body)) for message in found]
 
     def frame(self, family: int, name: str, chains: Iterable[bytes]) -> list[Definition]:
-        """What defines a table and these of its chains; empty if it does not exist.
+        """The definitions of a table and of these chains in it, without any rules; empty if the table is
+        missing.
 
-        Chains are read by name, because the kernel lists only the chains of all tables together.
+        Chains are read by name, because the kernel can only dump the chains of all tables together.
         """
         table = attribute(TABLE, name_bytes(name))
         found = self._get(GETTABLE, ACK, family, table)
@@ -181,7 +197,7 @@ class NftSocket(NetlinkSocket):
 
 
 def definition(kind: int, content: Attributes) -> Definition:
-    """What is compared of a table (``NEWTABLE``), a chain or a rule."""
+    """The attributes by which a table, chain or rule is compared. ``kind``: NEWTABLE, NEWCHAIN or NEWRULE."""
     return tuple(map(content.get, _DEFINING[kind]))
 
 
@@ -191,10 +207,10 @@ def members_in(message: Message) -> list[bytes]:
 
 
 def change_elements(kind: int, family: int, the_set: bytes, members: Iterable[bytes]) -> Iterator[Message]:
-    """Add members to a set (``NEWSETELEM``) or remove them (``DELSETELEM``). ``the_set`` has the attributes
-    that name it.
+    """The requests that add members to a set (``kind`` NEWSETELEM) or remove them (DELSETELEM).
 
-    One attribute has up to 64 KB, so many members need several requests.
+    ``the_set`` has the attributes that identify the set, as from ``named_set``. One attribute has up to 64
+    KB, so many members need several requests.
     """
     ordered = list(members)
     for start in range(0, len(ordered), _ELEMENTS_PER_MESSAGE):

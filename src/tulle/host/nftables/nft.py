@@ -1,7 +1,7 @@
 """Builds the commands that change nftables tables, applies them in one transaction, and probes the kernel.
 
-tulle encodes the commands itself (``command_encoder``). So other tables, which a newer version of nft may
-have written, are never read.
+tulle encodes the commands itself (``command_encoder``), instead of running `nft`. So it never has to read
+other software's tables, which a newer version of nft may have written.
 """
 
 import errno
@@ -36,9 +36,10 @@ def send(messages: Sequence[Message]) -> None:
 
 
 def exists(name: str, family: str = "inet") -> bool:
-    """Whether there is a table, in the namespace of the calling thread. Blocking.
+    """Whether a table exists in the namespace of the calling thread. Blocking.
 
-    Trying to change a missing one takes 10 ms instead: the kernel waits before it undoes a transaction.
+    This is faster than trying a change: a failed transaction takes 10 ms, because the kernel waits before it
+    undoes it.
     """
     with NftSocket() as kernel:
         return kernel.has_table(FAMILIES[family], name)
@@ -52,7 +53,10 @@ def can_reject() -> bool:
 
 @cache
 def can_rewrite() -> bool:
-    """Recent kernels let nftables rewrite no headers in a user namespace. Blocking. Raises OSError."""
+    """Whether rules may rewrite packet headers. Recent kernels forbid that in a user namespace.
+
+    Blocking. Raises OSError.
+    """
     return supports(put(field("udp", "dport"), 1))
 
 
@@ -70,7 +74,10 @@ def can_count() -> bool:
 
 
 def supports(statement: Expression, family: str = "inet") -> bool:
-    """Whether the kernel accepts a rule with this statement. The trial changes nothing. Raises OSError."""
+    """Whether the kernel accepts a rule with this statement. Raises OSError.
+
+    The test creates and removes a table in one transaction, so it changes nothing.
+    """
     name, rule = "tulle-statement-probe", ("probe", "", [statement])
     try:
         apply_here([*whole_table(name, [Chain("probe")], [rule], family=family), *removal(name, family)])
@@ -94,7 +101,7 @@ def table(verb: str, name: str, family: str = "inet") -> Command:
 
 
 def removal(name: str, family: str = "inet") -> list[Command]:
-    """The commands to remove a table, if there is one."""
+    """The commands to remove a table. They first add it, so that they also succeed if it does not exist."""
     return [table("add", name, family), table("delete", name, family)]
 
 
@@ -108,8 +115,11 @@ def whole_table(
 def contents(
     name: str, chains: Iterable[Chain], rules: Iterable[Rule], sets: Iterable[Set] = (), family: str = "inet"
 ) -> list[Command]:
-    """The commands that add these to a table. Hooks without rules are left out, because a nat chain makes the
-    kernel track all connections."""
+    """The commands that add these objects to a table, together with the named counters that the rules use.
+
+    Base chains without rules are left out, because even an empty NAT chain makes the kernel track all
+    connections.
+    """
     rules = list(rules)
     used = {chain for chain, _, _ in rules}
     counters = (each["counter"] for _, _, expressions in rules for each in expressions if "counter" in each)

@@ -1,4 +1,8 @@
-"""Writes an nftables table that tulle owns, and notices when another process changes it."""
+"""Writes an nftables table that tulle owns, and notices when another process changes it.
+
+The owner writes the whole table with ``OwnedTable.want`` or ``write``, and may make small changes with
+``change_rules`` and ``change_addresses``. The reconciler (``host/reconcile``) asks for its ``differences``.
+"""
 
 import asyncio
 import threading
@@ -27,12 +31,13 @@ from tulle.host.reconcile.reconciler import Difference
 Addresses = Collection[IPv4Address | IPv6Address]
 _RULE_PLACE = nfnetlink.TABLE, nfnetlink.RULE_CHAIN, nfnetlink.RULE_HANDLE  # they identify a rule
 _SET_FLAGS, _NOT_COMPARED = 3, 0x1 | 0x10
-"""An attribute of a set, and its flags "anonymous" and "timeout": nobody can change the first kind of set,
-and the second changes by itself."""
+"""The attribute with a set's flags, and the flags of the sets whose members are not compared: "anonymous",
+because such a set cannot be changed, and "timeout", because its members expire by themselves.
+"""
 
 
 class Table(NamedTuple):
-    """The name of a table. The methods that use the kernel block, and raise OSError."""
+    """Identifies a table by its family and name. The methods that use the kernel block, and raise OSError."""
 
     family: str
     name: str
@@ -55,17 +60,17 @@ class Table(NamedTuple):
             nft.apply_here(nft.removal(self.name, self.family))
 
     def members(self, name: str) -> list[bytes]:
-        """What a set has in the kernel."""
+        """The encoded members of the set with this name, as the kernel lists them."""
         with NftSocket() as kernel:
             return kernel.members(nfnetlink.FAMILIES[self.family], self.name, name)
 
 
 class _Listing:
-    """A table as the kernel lists it."""
+    """A table as the kernel lists it. Its rules are indexed by chain and by comment."""
 
     def __init__(self, rules: Iterable[Attributes]) -> None:
         self.declarations: list[Definition] = []
-        """Of the table itself and of the chains that have rules. Empty if the table does not exist."""
+        """The definitions of the table itself and of the chains with rules. Empty if the table is missing."""
         self.chains: dict[bytes, dict[bytes, Attributes]] = {}
         """The rules of each chain in their order, by their handles."""
         self.by_comment: dict[str, list[Attributes]] = {}
@@ -88,7 +93,10 @@ class _Listing:
         return sum(map(len, self.chains.values()))
 
     def definitions(self) -> tuple[list[Definition], dict[bytes, list[Definition]]]:
-        """Without the handles, which change when somebody saves and loads the ruleset."""
+        """What is compared.
+
+        It has no rule handles, which change when the ruleset is saved and loaded again.
+        """
         return self.declarations, {
             chain: [nfnetlink.definition(NEWRULE, rule) for rule in rules.values()]
             for chain, rules in self.chains.items()
@@ -96,19 +104,25 @@ class _Listing:
 
 
 class OwnedTable:
-    """One table, and what it should contain. All methods raise OSError, and all but coroutines block.
+    """One table, and what it should contain. All methods raise OSError. All except the coroutines block.
 
-    The kernel lists rules in a different form than it received them. So ``write`` notes only their number and
-    the members of sets. The first listing with that number of rules becomes the ``_reference`` for later
-    comparisons, and ``change_rules`` updates it from the kernel's echoes. A comparison is skipped while the
-    kernel's *generation*, which counts the transactions on all tables, has not changed.
+    The kernel lists rules in a different form than it received them, so they cannot be compared with the
+    commands. Instead, the comparison works like this:
+
+    1. ``write`` notes only the number of rules and the members of the sets.
+    2. The first listing with that number of rules becomes the ``_reference``.
+    3. Later listings must equal the reference. ``change_rules`` keeps it up to date from the kernel's echoes
+       of the new rules.
+
+    The table is not even read while the kernel's *generation*, which counts the transactions on all tables,
+    is the same as at the last comparison.
     """
 
     def __init__(self, table: Table) -> None:
         self.table, self._name, self._family_id = table, table.name, nfnetlink.FAMILIES[table.family]
         self.wanted: Sequence[nft.Command] = ()  # see ``want``
-        self.was_written = False  # or removed, by this object
-        self._is_as_wanted = False
+        self.was_written = False  # whether this object has written, adopted or removed the table
+        self._is_as_wanted = False  # whether ``wanted`` was written successfully
         self._lock = threading.RLock()
         self._rule_count = 0
         """The number of rules that the table should have. With 0, it is not compared."""
@@ -127,7 +141,10 @@ class OwnedTable:
             return self._rule_count > 0
 
     async def want(self, commands: Sequence[nft.Command]) -> None:
-        """Like ``write``, unless nothing changes. ``restore`` then repeats it."""
+        """Store these commands as ``wanted``, and ``write`` them unless exactly these were already written.
+
+        ``restore`` writes them again.
+        """
         await asyncio.to_thread(self._want, commands)
 
     def _want(self, commands: Sequence[nft.Command]) -> None:
@@ -152,14 +169,18 @@ class OwnedTable:
                 self._expect(messages)
             kernel.change(messages)
             self._expect(messages)
-            self._compare(kernel)  # takes the ``_reference``
+            self._compare(kernel)  # stores the ``_reference``
 
     def expect(self, commands: Sequence[nft.Command]) -> None:
-        """Continue with a table that was written with these commands, for example by a previous daemon."""
+        """Assume that these commands were already written, for example by a previous daemon.
+
+        Writes nothing.
+        """
         with self._lock:
             self._expect(nft.encode(commands))
 
     def remove(self, if_unused: bool = False) -> None:
+        """Remove the table. With ``if_unused``, only if this object expects no rules in it."""
         with self._lock:
             if not (if_unused and self._rule_count):
                 self.table.remove()
@@ -176,7 +197,10 @@ class OwnedTable:
             return Counter(map(nfnetlink.comment_of, kernel.rules(self._family_id, self._name)))
 
     def adopt(self) -> Counter[str]:
-        """Take the table as it is in the kernel for ``change_rules``. Returns its ``comments``."""
+        """Accept the table as it is in the kernel, so that ``change_rules`` can continue with it.
+
+        Returns the same as ``comments``.
+        """
         with self._lock, NftSocket() as kernel:
             self._expect(())
             self._intact_at, self._reference = kernel.generation(), self._read(kernel)
@@ -184,7 +208,7 @@ class OwnedTable:
             return Counter({comment: len(rules) for comment, rules in self._reference.by_comment.items()})
 
     def change_addresses(self, sets: Mapping[int, str], added: Addresses, removed: Addresses) -> None:
-        """Change the sets of addresses, whose names are given by IP version."""
+        """Add and remove addresses. ``sets`` has the name of the set for each IP version."""
         messages: list[Message] = []
         for verb, addresses in ((DELSETELEM, removed), (NEWSETELEM, added)):
             for version, name in sets.items():
@@ -199,9 +223,11 @@ class OwnedTable:
                 self._mark_intact(kernel, intact_at)
 
     def change_rules(self, comments: Collection[str], rules: Iterable[nft.Rule]) -> bool:
-        """Remove the rules with these comments, and append others. Returns False instead if the table is not
-        as it was written, or the change is too large. The table is read only if some table has changed since
-        the last comparison."""
+        """Remove the rules with these comments, and append ``rules``.
+
+        Returns False, and changes nothing, if the table is not as it was written or the change is too large.
+        The caller must then write the whole table.
+        """
         with self._lock, NftSocket() as kernel:
             if not self._rule_count or self._compare(kernel) or (listing := self._reference) is None:
                 return False
@@ -218,13 +244,12 @@ class OwnedTable:
             if not kernel.reserve_echoes(new_rules):
                 return False
             intact_at, self._intact_at = self._intact_at, b""
-            # The echoes: the new rules as the kernel lists them.
-            added = kernel.change([*removals, *additions])
+            echoed_rules = kernel.change([*removals, *additions])
             self._rule_count += new_rules - len(removals)
             listing.remove(comments)
-            listing.add(added)
+            listing.add(echoed_rules)
             listing.declarations = kernel.frame(self._family_id, self._name, listing.chains)
-            if listing.count() == self._rule_count:  # else the kernel had no memory for an echo
+            if listing.count() == self._rule_count:  # it differs if the kernel had no memory for an echo
                 self._mark_intact(kernel, intact_at)
             return True
 
@@ -234,18 +259,22 @@ class OwnedTable:
             return self._compare(kernel) if self._rule_count else ""
 
     async def differences(self, complete: bool, restore: Callable[[], Awaitable[None]]) -> list[Difference]:
-        """What the reconciler must repair with ``restore``. Only a ``complete`` check reads the table. That
-        is enough, because the kernel announces each change.
+        """What the reconciler must repair, by calling ``restore``.
+
+        Only a ``complete`` check reads the table. That is enough, because the kernel sends a notification for
+        each change, which causes such a check.
         """
         wrong = await asyncio.to_thread(self.difference) if complete and self._rule_count else ""
         return [Difference("firewall", str(self), wrong, restore)] if wrong else []
 
     def _expect(self, messages: Sequence[Message]) -> None:
+        """Note the number of rules and the set members that these messages create, and drop the reference."""
         self._rule_count = sum(message.kind == NEWRULE for message in messages)
         self._reference, self._members, self.was_written = None, {}, True
         self._expect_members(messages)
 
     def _expect_members(self, messages: Iterable[Message]) -> None:
+        """Apply the changes of sets in these messages to ``_members``."""
         self._intact_at = b""
         for message in messages:
             if message.kind not in (NEWSET, NEWSETELEM, DELSETELEM):
@@ -265,12 +294,17 @@ class OwnedTable:
         return listing
 
     def _mark_intact(self, kernel: NftSocket, intact_at: bytes) -> None:
-        """Spare the next comparison, if only our own transaction has followed ``intact_at``."""
+        """After a change by this object, let the next comparison skip reading the table.
+
+        That is safe only if the table was intact at the generation ``intact_at``, and this change is the only
+        transaction since then.
+        """
         generation = kernel.generation()
         if intact_at and int.from_bytes(generation) == int.from_bytes(intact_at) + 1:
             self._intact_at = generation
 
     def _compare(self, kernel: NftSocket) -> str:
+        """Like ``difference``. If the rules are as expected, their listing becomes the ``_reference``."""
         generation = kernel.generation()
         if generation == self._intact_at:
             return ""

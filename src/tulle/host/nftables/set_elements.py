@@ -1,4 +1,8 @@
-"""Encodes the elements of named sets for the kernel, and decodes the elements that the kernel lists."""
+"""Encodes the elements of named sets for the kernel, and decodes the elements that the kernel lists.
+
+The kernel stores each subnet of an interval set as two elements: one with its first address, and an end
+element with the address after its last.
+"""
 
 from collections.abc import Iterable
 from ipaddress import IPv4Address, IPv4Network, IPv6Network, ip_address, ip_network, summarize_address_range
@@ -14,9 +18,11 @@ from tulle.host.nftables.nfnetlink import element, key_of
 
 _FLAGS, _TIMEOUT, _EXPIRATION, _USERDATA = 3, 4, 5, 6  # NFTA_SET_ELEM_* in linux/netfilter/nf_tables.h
 _ENDS = number(_FLAGS, 1)
-"""Marks an element as the end of an interval: its value is the first that the interval does not contain."""
+"""The flag that makes an element an end element."""
 _OPEN = attribute(_USERDATA, bytes.fromhex("01 04 01000000"))
-"""Tells the command nft that an interval has no end. The bytes: type (flags), length, and that flag."""
+"""Tells the command `nft` that an interval has no end element, because it extends to the highest address. The
+bytes are a type (flags), a length, and that flag.
+"""
 
 
 def encode_elements(nft_set: Set, kind: Type) -> list[bytes]:
@@ -42,8 +48,10 @@ def _expiring(member: Any, kind: Type, default_timeout: int) -> bytes:
 
 
 def _intervals(networks: Iterable[IPv4Network | IPv6Network]) -> list[bytes]:
-    """Disjoint networks as set elements: one at each first address, and one with ``_ENDS`` after each last
-    address. If two elements have the same value, the kernel expects the end first."""
+    """Encode disjoint networks as the elements of an interval set.
+
+    If one network ends where the next begins, the kernel expects the end element first.
+    """
     members: list[bytes] = []
     for network in sorted(networks, key=lambda subnet: int(subnet.network_address)):
         start, end = int(network.network_address), int(network.broadcast_address) + 1
@@ -63,7 +71,7 @@ def boundary(member: bytes) -> tuple[int, bool]:
 
 
 def expiring_address(member: bytes) -> Expression:
-    """Decode a kernel's element with its remaining timeout, so that it can be added to a new set."""
+    """Decode an element from the kernel with its remaining timeout, so that it can be added to a new set."""
     remaining_ms = int.from_bytes(dict(attributes(member)).get(_EXPIRATION, b""))
     return {"elem": {"val": str(ip_address(key_of(member))), "timeout": remaining_ms // 1000 + 1}}
 
