@@ -1,4 +1,7 @@
-"""Finds the user behind a TCP connection from this host, which has no credentials as a unix socket has."""
+"""Finds the user who has opened a TCP connection on this host, in /proc/net/tcp and tcp6.
+
+Unlike a unix socket, a TCP socket does not tell the server its client's credentials.
+"""
 
 import socket
 import struct
@@ -8,9 +11,10 @@ from pathlib import Path
 from tulle.host.system.paths import path_exists
 
 _ESTABLISHED = "01"
-"""In other states, the kernel may list a socket that its process has closed, with the user ID 0."""
+"""The only state that is trusted. In others, the kernel may list a closed socket with the user ID 0."""
 
 End = tuple[str, int]
+"""The IP address and port of one end of a connection."""
 
 
 def owner_of(client: End, server: End) -> int | None:
@@ -19,16 +23,21 @@ def owner_of(client: End, server: End) -> int | None:
     Blocking. Raises OSError.
     """
     for name in ("tcp", "tcp6"):
-        file, wanted = Path("/proc/thread-self/net", name), [_listed(end, name) for end in (client, server)]
-        for columns in map(str.split, file.read_text().splitlines()) if path_exists(file) else ():
-            if columns[1:4] == [*wanted, _ESTABLISHED]:
-                return int(columns[7])
+        file = Path("/proc/thread-self/net", name)
+        wanted = [_listed(client, name), _listed(server, name), _ESTABLISHED]
+        lines = file.read_text().splitlines() if path_exists(file) else []
+        for columns in map(str.split, lines):
+            if columns[1:4] == wanted:  # local address, remote address, state
+                return int(columns[7])  # the user ID
     return None
 
 
 def _listed(end: End, file: str) -> str:
-    """An end as these files print it: 32-bit words in the CPU's byte order. An IPv6 socket can have an IPv4
-    connection."""
+    """Format an end as the ``file`` "tcp" or "tcp6" prints it: in hex, as 32-bit words in the CPU's byte
+    order.
+
+    "tcp6" also lists the IPv4 connections of dual-stack sockets, with IPv4-mapped addresses.
+    """
     address = ip_address(end[0])
     if isinstance(address, IPv6Address):
         address = address.ipv4_mapped or address

@@ -19,11 +19,11 @@ SHOWN_FOR = 60.0
 
 
 class _Table(msgspec.Struct, frozen=True):
-    """``statistics``: a file in /proc/net/stat; ``column``: its counter of lost packets."""
+    """A kernel table that can overflow, and where the kernel counts that."""
 
-    name: str
-    statistics: str
-    column: str
+    name: str  # for messages
+    statistics: str  # its file in /proc/net/stat
+    column: str  # the counter of lost packets in that file
     limit: str  # the sysctl for its size
 
 
@@ -43,22 +43,28 @@ _CONNECTIONS_FULL = Problem(
 class FullTables:
     """Detects table overflows by comparing the kernel's drop counters with their values at the last
     ``check``.
+
+    An overflow is logged once, and stays in ``problems`` for ``SHOWN_FOR`` seconds.
     """
 
     def __init__(self, directory: Path = Path("/proc/net/stat"), sysctls: Path = Path("/proc/sys")) -> None:
         self._sysctls = sysctls
-        self._limit_when_full: dict[_Table, int] = {}  # to notice that it was raised
+        self._limit_when_full: dict[_Table, int] = {}  # to notice when the user raises the limit
         self._directory = directory
         self._lost_packets = {table: self._read_lost(table) for table in _TABLES}
         self._shown_until: dict[Problem, float] = {}
         self._refused: int | None = None  # at the last ``check``
 
     def check(self, now: float, refused: int = 0) -> None:
-        """Call this every few seconds. ``refused``: how often the table of ``bpf/connections.h`` was full."""
+        """Look for new overflows. Call this every few seconds.
+
+        ``refused``: the eBPF counter of the connections for which tulle's own table (``bpf/connections.h``)
+        had no room.
+        """
         full = [_CONNECTIONS_FULL] if self._refused is not None and refused > self._refused else []
         self._refused = refused
         for table, before in self._lost_packets.items():
-            problem = _described(table)
+            problem = _problem_of(table)
             count = self._lost_packets[table] = self._read_lost(table)
             if count > before:
                 full.append(problem)
@@ -77,18 +83,21 @@ class FullTables:
         return list(self._shown_until)
 
     def has_overflow(self) -> bool:
-        """Whether ``problems`` reports a table of the kernel, which makes any probe fail."""
+        """Whether ``problems`` has a kernel table, not only tulle's own.
+
+        Any probe may fail for that reason.
+        """
         return any(problem != _CONNECTIONS_FULL for problem in self._shown_until)
 
     def _limit(self, table: _Table) -> int:
-        """0 if this namespace does not show it."""
+        """The table's maximum size; 0 if this namespace does not show the sysctl."""
         try:
             return int((self._sysctls / table.limit.replace(".", "/")).read_text())
         except OSError:
             return 0
 
     def _read_lost(self, table: _Table) -> int:
-        """The sum over all CPUs; 0 if this kernel or namespace has no such statistics."""
+        """The table's lost packets, summed over all CPUs; 0 if this kernel or namespace has no statistics."""
         try:
             header, *rows = (self._directory / table.statistics).read_text().splitlines()
         except OSError, ValueError:
@@ -96,12 +105,12 @@ class FullTables:
         totals = Counter[str]()
         for row in rows:
             totals.update(dict(zip(header.split(), (int(count, 16) for count in row.split()), strict=False)))
-        # conntrack counts a packet that loses the race for an entry in both columns
-        # (``nf_ct_resolve_clash``).
+        # conntrack also drops a packet that loses the race for a new entry, which is not an overflow. It
+        # counts that packet in both "drop" and "insert_failed" (``nf_ct_resolve_clash``).
         return totals[table.column] - totals["insert_failed"]
 
 
-def _described(table: _Table) -> Problem:
+def _problem_of(table: _Table) -> Problem:
     return Problem(
         Code.KERNEL_TABLE_FULL,
         f"the kernel's {table.name} is full, so packets are lost",

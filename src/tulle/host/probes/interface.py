@@ -18,6 +18,7 @@ def describe(index: int, mac: str, other: IPv4Address, port: int | None, udp: bo
     """Describe the interface with this index. Raises OSError.
 
     ``mac``: the MAC address that it should have. ``other``: the address at the other end of the trace.
+    ``port`` and ``udp``: the port whose listeners are described; None: no port.
     """
     with Rtnl() as rtnl:
         link = rtnl.get(netlink.get_link_by_index(index))
@@ -62,7 +63,9 @@ def _port_use_over_ipv6(listeners: list[Listener], own: list[IPv4Address]) -> Po
 
 def _state(listeners: list[Listener], reachable: list[Listener]) -> PortUse:
     """The state of a port. ``reachable``: the listeners that accept packets at the container's tulle address.
-    "elsewhere": processes listen only at other addresses. "full": all accept queues are full.
+
+    "elsewhere" means that processes listen only at other addresses, and "full" that all accept queues are
+    full.
     """
     if not listeners:
         return "closed"

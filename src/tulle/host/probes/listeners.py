@@ -1,7 +1,7 @@
 """Finds the listening sockets in this network namespace, with netlink ``sock_diag``.
 
-Kernels without it, such as Raspberry Pi OS for UDP (its bcm2711_defconfig lacks ``CONFIG_INET_UDP_DIAG``),
-list them in /proc, which is slower.
+On kernels without ``sock_diag``, it reads /proc instead, which is slower. Raspberry Pi OS needs that for UDP:
+its bcm2711_defconfig lacks ``CONFIG_INET_UDP_DIAG``.
 """
 
 import errno
@@ -24,19 +24,15 @@ _SOCKET = struct.Struct("=B3xH2x16s32xII8x")
 _INODE = struct.Struct("=68xI")
 _ONLY_IPV6 = 11  # the attribute with IPV6_V6ONLY
 _LISTEN, _CLOSE = 10, 7
-"""States of sockets that accept packets from any source: for TCP, and for UDP."""
+"""States of sockets that accept packets from any source: a TCP listener, and an unconnected UDP socket."""
 
 
 class Listener(NamedTuple):
-    """A socket that listens on a port.
+    """A socket that listens on a port."""
 
-    ``address`` 0.0.0.0: it accepts IPv4 on all addresses. ``is_full``: no further connection is accepted
-    until the process accepts the waiting ones. ``accepts_ipv6``: it accepts IPv6 on all addresses.
-    """
-
-    address: IPv4Address | IPv6Address
-    is_full: bool
-    accepts_ipv6: bool = False
+    address: IPv4Address | IPv6Address  # 0.0.0.0: it accepts IPv4 on all addresses
+    is_full: bool  # its accept queue is full, so new connections wait until the process accepts others
+    accepts_ipv6: bool = False  # it accepts IPv6 on all addresses
 
 
 class _Socket(NamedTuple):
@@ -90,7 +86,10 @@ def _from_netlink(family: int, udp: bool) -> Iterator[_Socket]:
 
 
 def _from_proc(family: int, udp: bool) -> Iterator[_Socket]:
-    """The files have neither the backlog nor IPV6_V6ONLY."""
+    """The fallback.
+
+    The files have neither the backlog nor IPV6_V6ONLY, so a socket is never full or IPv6-only.
+    """
     name, state = ("udp", _CLOSE) if udp else ("tcp", _LISTEN)
     file = Path("/proc/thread-self/net", name if family == socket.AF_INET else f"{name}6")
     if family == socket.AF_INET6 and not path_exists(file):  # a kernel without IPv6

@@ -22,7 +22,7 @@ from tulle.trace.facts import PortAnswer
 REPEAT = 0.2
 """Seconds without a reply after which a packet is sent again."""
 BURST = 10
-"""Small packets that show whether some are lost."""
+"""The number of small pings with which packet loss is measured."""
 _AFTER_BURST = 0.6  # seconds to wait for their replies
 _TRIES = 4  # for a packet of full size
 
@@ -35,14 +35,14 @@ _NEVER_FRAGMENT = 2  # IP_PMTUDISC_DO
 
 
 class _Icmp(NamedTuple):
-    """What differs between ICMP and ICMPv6. ``level``, ``mtu_discover`` and ``mtu`` are socket options."""
+    """The numbers that differ between ICMP and ICMPv6."""
 
     family: int
     protocol: int
-    ip_header: int
-    request: int
+    ip_header: int  # its size in bytes
+    request: int  # the message types of echo request and reply
     reply: int
-    level: int
+    level: int  # the level of the next two socket options
     mtu_discover: int
     mtu: int
 
@@ -54,15 +54,13 @@ _ICMP = {
 
 
 class Pinged(NamedTuple):
-    """The result of ``ping``. ``lost`` of the ``sent`` small packets got no reply. ``size``: bytes of the
-    largest packet that passed; 0 if none did, or none was tried.
-    """
+    """The result of ``ping``."""
 
     answered: bool
-    error: str = ""
-    sent: int = 0
-    lost: int = 0
-    size: int = 0
+    error: str = ""  # why there was no reply, if the kernel or a router has reported it
+    sent: int = 0  # the number of small packets in the burst
+    lost: int = 0  # how many of these got no reply
+    size: int = 0  # bytes of the largest packet that passed; 0 if none did, or none was tried
 
 
 def ping_host(target: IPv4Address | IPv6Address, seconds: float) -> bool:
@@ -70,9 +68,12 @@ def ping_host(target: IPv4Address | IPv6Address, seconds: float) -> bool:
 
 
 def ping(target: IPv4Address | IPv6Address, mtu: int, seconds: float) -> Pinged:
-    """Ping until there is a reply, then with some small packets, and with one of ``mtu`` bytes (0: not).
+    """Test a path in three steps:
 
-    If the path has a smaller MTU, path MTU discovery finds the largest size that passes.
+    1. Ping for up to ``seconds``, until there is a reply.
+    2. Send ``BURST`` small pings, to count how many are lost.
+    3. Send a ping of ``mtu`` bytes, unless ``mtu`` is 0. If the path has a smaller MTU, path MTU discovery
+       finds the largest size that passes.
     """
     icmp = _ICMP[target.version]
     with socket.socket(icmp.family, socket.SOCK_RAW | socket.SOCK_CLOEXEC, icmp.protocol) as raw:
@@ -122,7 +123,10 @@ class _Echo:
         return self._number
 
     def repeat(self, size: int, seconds: float) -> bool:
-        """Send until there is a reply, or this time has passed."""
+        """Send requests until one gets a reply, or ``seconds`` have passed.
+
+        Returns whether there was a reply.
+        """
         until = time.monotonic() + seconds
         numbers = set()
         while (now := time.monotonic()) < until:
@@ -132,7 +136,10 @@ class _Echo:
         return False
 
     def answers(self, numbers: set[int], seconds: float, enough: int = 0) -> set[int]:
-        """The requests that get a reply within this time; returns early if they are ``enough`` (0: all)."""
+        """Of the requests with these numbers, return those that get a reply within ``seconds``.
+
+        It returns early when ``enough`` of them have a reply; 0 means all.
+        """
         until = time.monotonic() + seconds
         answered: set[int] = set()
         while len(answered) < (enough or len(numbers)):
@@ -143,7 +150,7 @@ class _Echo:
             except OSError as error:
                 self._failed(error)
                 continue
-            start = (packet[0] & 15) * 4 if self.icmp is _ICMP[4] else 0  # IPv6 omits its header
+            start = (packet[0] & 15) * 4 if self.icmp is _ICMP[4] else 0  # only IPv4 has the IP header
             if len(packet) >= start + _ECHO.size:
                 kind, _, _, ident, number = _ECHO.unpack_from(packet, start)
                 if (kind, ident) == (self.icmp.reply, self._ident) and number in numbers:
@@ -156,10 +163,10 @@ class _Echo:
 
 
 def connect(target: IPv4Address | IPv6Address, port: int, udp: bool, seconds: float) -> PortAnswer:
-    """Open a TCP connection and close it, or send an empty UDP datagram.
+    """Test a port: open a TCP connection and close it, or send an empty UDP datagram.
 
-    Packets are sent again until there is a reply. Most applications do not reply to such a datagram, so
-    "silent" says nothing then.
+    The attempt is repeated with a new socket until there is a reply, for up to ``seconds``. Most applications
+    do not reply to an empty datagram, so for UDP, the result "silent" says nothing about the port.
     """
     kind = (socket.SOCK_DGRAM if udp else socket.SOCK_STREAM) | socket.SOCK_CLOEXEC | socket.SOCK_NONBLOCK
     family = socket.AF_INET if isinstance(target, IPv4Address) else socket.AF_INET6
@@ -198,8 +205,9 @@ def look_up(server: str, name: str, seconds: float) -> list[str] | None:
     """The IPv4 addresses that a DNS server returns for a complete name; None if it does not answer."""
     from dns.query import udp_with_fallback  # takes long to import, and only traces need it
 
-    # Servers ignore an unknown EDNS flag (RFC 6891, 6.1.4), but the kernel's cache leaves such a query to the
-    # daemon. So a firewall that blocks the daemon is noticed.
+    # Set an unknown EDNS flag, so that tulle's DNS cache in the kernel passes the query on to the daemon.
+    # Otherwise a firewall that blocks the daemon would go unnoticed. Servers ignore such a flag
+    # (RFC 6891, 6.1.4).
     query = dns.message.make_query(name, dns.rdatatype.A, use_edns=0, ednsflags=1, payload=MAX_UDP_SIZE)
     try:
         reply, _ = udp_with_fallback(query, server, seconds, ignore_unexpected=True, ignore_errors=True)

@@ -32,11 +32,11 @@ def _is_stopped(process: Path) -> bool:
 
 
 def _is_frozen(line: str) -> bool:
-    """Whether a control group is frozen: one of version 2, or of the controller ``freezer`` of version 1."""
+    """Whether the cgroup in this line of /proc/PID/cgroup is frozen, in cgroup v2 or by v1's ``freezer``."""
     _, controllers, path = line.split(":", 2)
     if controllers == "freezer":
         return _read(_CGROUPS / "freezer" / path[1:] / "freezer.state").startswith("FROZEN")
-    places = (_CGROUPS, _CGROUPS / "unified") if not controllers else ()
+    places = (_CGROUPS, _CGROUPS / "unified") if not controllers else ()  # v2 lists no controllers
     return any("frozen 1" in _read(place / path[1:] / "cgroup.events") for place in places)
 
 

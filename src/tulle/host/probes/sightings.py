@@ -1,4 +1,8 @@
-"""Captures packets between two addresses on all interfaces of this network namespace."""
+"""Captures packets between two addresses on all interfaces of this network namespace.
+
+`tulle trace` uses this to see how far its probes get. The addresses are always given as IPv4. A container's
+IPv6 address ends with its IPv4 address, so for IPv6, only these last four bytes are compared.
+"""
 
 import socket
 import time
@@ -10,16 +14,20 @@ from tulle.host.sockets.socket_filter import DROP, EQUAL, LOAD_HALF, LOAD_WORD, 
 
 _ALL, _IP, _ARP, _IPV6 = 3, 0x0800, 0x0806, 0x86DD
 _PROTOCOL = 0xFFFFF000
-"""Where a filter finds the protocol of a packet."""
+"""The special offset (``SKF_AD_PROTOCOL``) from which a filter loads a packet's EtherType."""
 _LAYOUTS = {4: ((_IP, 12, 16), (_ARP, 14, 24)), 6: ((_IPV6, 20, 36), (_IPV6, 20, 60))}
-"""By IP version: the protocol, and the offsets of the source and the destination, of packets and of neighbour
-resolution. A container's IPv6 address ends with its IPv4 address, so only these four bytes are compared."""
+"""For each IP version, two layouts: of IP packets, and of neighbour requests (ARP or neighbour solicitation).
+A layout is the EtherType, the offset of the source address, and the offset of the destination or requested
+address.
+"""
 _MAX_PACKETS = 300
 """Limit for captured packets; more of a busy connection would show nothing new."""
 
 
 class Sighting(NamedTuple):
-    """A packet or a neighbour request from ``source`` on an interface. ``leaving``: it was sent there."""
+    """A packet or neighbour request from ``source``, which an interface has sent
+    (``leaving``) or received.
+    """
 
     interface: str
     leaving: bool
@@ -27,7 +35,7 @@ class Sighting(NamedTuple):
 
 
 def watch(address: IPv4Address, other: IPv4Address, seconds: float, version: int = 4) -> set[Sighting]:
-    """What is seen of packets between these addresses during this time. Raises OSError."""
+    """Capture the packets between two addresses for ``seconds``, over this IP version. Raises OSError."""
     found: set[Sighting] = set()
     kind = socket.SOCK_DGRAM | socket.SOCK_CLOEXEC
     with socket.socket(socket.AF_PACKET, kind, socket.htons(_ALL)) as wire:
@@ -37,7 +45,8 @@ def watch(address: IPv4Address, other: IPv4Address, seconds: float, version: int
             if not ready_sockets([wire], until - time.monotonic()):
                 break
             data, (interface, protocol, direction, *_) = wire.recvfrom(64)
-            for wanted, *offsets in _LAYOUTS[version]:  # the packet may have arrived before the filter
+            # Compare the addresses again: the packet may have arrived before the filter was attached.
+            for wanted, *offsets in _LAYOUTS[version]:
                 source, target = (data[at : at + 4] for at in offsets)
                 if protocol == wanted and {source, target} == {address.packed, other.packed}:
                     found.add(Sighting(interface, direction == socket.PACKET_OUTGOING, IPv4Address(source)))
@@ -45,7 +54,7 @@ def watch(address: IPv4Address, other: IPv4Address, seconds: float, version: int
 
 
 def _filter(address: IPv4Address, other: IPv4Address, version: int) -> list[Instruction]:
-    """A classic BPF program that accepts the packets whose addresses are both among these."""
+    """A classic BPF program that accepts a packet if its source and destination are among these two."""
     # An instruction is (operation, instructions to skip if true, and if false, operand). A mismatch skips to
     # the next layout.
     code: list[Instruction] = []

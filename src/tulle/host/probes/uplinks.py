@@ -1,9 +1,10 @@
-"""Finds the egress route of the calling thread's network namespace, and checks whether it works.
+"""Checks whether this host's route to an external subnet works. Egress gateways use this to fail over.
 
-``NextHops`` checks the route, the link state and the neighbour table; ``Ping`` checks one address.
+``NextHops`` checks the route, the link state and the neighbour table; ``Ping`` checks one address. The
+*witnesses* are the neighbours whose ARP replies show that the path works: the router or, for a directly
+connected subnet, a few machines in it.
 
-Egress gateways use this to notice that they cannot reach an external subnet. The *witnesses* are the
-neighbours whose ARP replies show that the path works: the router, or a few machines in a connected subnet.
+Everything works in the calling thread's network namespace.
 """
 
 import secrets
@@ -21,7 +22,9 @@ from tulle.host.reconcile.routing_rules import OWN_TABLES
 from tulle.resources.egress import INTERNET, Address, RouteFailure, Subnet, examples
 
 _REACHABLE, _SILENT, _FIXED = 0x02, 0x01 | 0x20, 0x40 | 0x80
-"""Neighbour states (NUD): reachable; incomplete or failed; no ARP or permanent."""
+"""Masks of neighbour states (NUD_*). ``_SILENT``: incomplete or failed. ``_FIXED``: no ARP or permanent, so
+the neighbour cannot be probed.
+"""
 _MAX_WITNESSES = 4
 """Limit for the neighbours that are probed in a directly connected subnet."""
 _ECHO = struct.Struct("!BBHI")
@@ -45,9 +48,9 @@ def attached_subnets() -> dict[Subnet, int]:
 
 
 def mac_towards(subnet: Subnet) -> str:
-    """The MAC address of the interface through which packets to a subnet leave; "" without a route.
+    """The MAC address of the interface through which packets to a subnet leave. Blocking. Raises OSError.
 
-    Blocking. Raises OSError.
+    Returns "" without a route, and "none" if the interface has no MAC address.
     """
     with Rtnl() as rtnl:
         route = _route(rtnl, subnet)
@@ -56,7 +59,7 @@ def mac_towards(subnet: Subnet) -> str:
 
 
 def _route(rtnl: Rtnl, subnet: Subnet, flags: int = 0) -> Route | None:
-    """The route to a subnet; None without one. tulle's own routes are no uplink. Sends no packet."""
+    """The route to a subnet; None without one. Routes in tulle's own tables do not count. Sends no packet."""
     for address in examples(subnet):
         fields = {"family": netlink.FAMILY[address.version], "dst_len": address.max_prefixlen, "flags": flags}
         if address.version == 4:
@@ -68,11 +71,11 @@ def _route(rtnl: Rtnl, subnet: Subnet, flags: int = 0) -> Route | None:
 
 
 class NextHops:
-    """Probes the next hop to a subnet or, if the subnet is directly connected, known neighbours in it.
+    """Probes the witnesses of the path to one subnet. Call ``problem`` periodically.
 
-    They need to answer only ARP or neighbour discovery, which no firewall drops. The path also counts as
-    broken while only a worse route remains: the default route instead of a specific one, or IPv6 instead of
-    IPv4.
+    Witnesses only need to answer ARP or neighbour discovery, which no firewall drops. The path also counts as
+    broken while its route is worse than the best route seen so far: the default route instead of a specific
+    route, or IPv6 instead of IPv4.
     """
 
     def __init__(self, subnet: Subnet, best_rank: RouteRank = LOWEST_RANK) -> None:
@@ -82,15 +85,18 @@ class NextHops:
         """The rank of the best route so far."""
 
     def problem(self, attached: dict[Subnet, int]) -> str:
-        """Why the path does not work; "" if it may. Starts the probes for the next call. Blocking. Raises
-        OSError.
+        """Why the path does not work; "" if no problem is known. Blocking. Raises OSError.
+
+        It also starts the probes whose results the next call reads. ``attached`` is from
+        ``attached_subnets``.
         """
         with Rtnl() as rtnl:
             route = _route(rtnl, self._subnet)
             entry = _route(rtnl, self._subnet, netlink.FIB_MATCH)  # the table's entry, with its prefix
             if route is None or entry is None:
                 return RouteFailure.NO_ROUTE
-            # If the link to a LAN is down, the default route takes its place, but does not reach the LAN.
+            # For an attached subnet, check its own link. If that is down, the lookup has found the default
+            # route, whose link is up but does not reach the subnet.
             index = attached.get(self._subnet) or route.link
             link = rtnl.get(netlink.get_link_by_index(index))
             if link is None or not (link.is_up and link.has_carrier):
@@ -104,6 +110,7 @@ class NextHops:
             return self._probe_witnesses(rtnl, route)
 
     def _probe_witnesses(self, rtnl: Rtnl, route: Route) -> str:
+        """Start new probes, and report a problem if the earlier probes of all witnesses got no reply."""
         index, router = route.link, route.gateway
         listed = rtnl.dump(netlink.list_neighbours(index))
         states = {neighbour.ip: neighbour.state for neighbour in listed}
@@ -115,8 +122,10 @@ class NextHops:
         return ""
 
     def _choose_witnesses(self, states: dict[str, int]) -> list[str]:
-        """The neighbours in the subnet to probe. A silent witness stays until a reachable neighbour replaces
-        it."""
+        """Choose the witnesses in a directly connected subnet. ``states`` has each neighbour's state.
+
+        A witness that has become silent stays in the list, until a reachable neighbour displaces it.
+        """
         if self._subnet == INTERNET:
             return []
         resolved = [address for address, state in states.items() if state and not state & (_SILENT | _FIXED)]
@@ -127,7 +136,7 @@ class NextHops:
 
 
 class Ping:
-    """One echo request, which is sent immediately. Nothing blocks. Raises OSError."""
+    """One echo request, which is sent on creation. Poll ``is_answered``; nothing blocks. Raises OSError."""
 
     def __init__(self, address: Address) -> None:
         protocol, request, self._reply = _ICMP[address.version]
