@@ -1,6 +1,6 @@
 """The desired state of everything that tulle owns on this machine, and the loop that restores it.
 
-``objects`` and ``routing_rules`` compare themselves with the kernel, and ``reconciler`` restores the
-differences. It does not fight another process forever: ``repair_limit`` pauses the repairs, and the status
-reports the object.
+The values in ``objects`` and ``routing_rules`` can compare themselves with the kernel, and ``reconciler``
+repairs the differences. If another process keeps undoing a repair, ``repair_limit`` slows the repairs down,
+and ``status`` reports the object.
 """

@@ -1,6 +1,7 @@
 """Reports the packet marks (fwmark) of other software that tulle's routing rules mistake for tulle's marks.
 
-These rules compare only some bits, so they send such packets to the bridge. A VPN then loses its tunnel.
+tulle's rules compare only some bits of a mark. If another process's mark has the same value in these bits,
+its packets are routed to tulle's bridge. A VPN, for example, then loses its tunnel.
 """
 
 import asyncio
@@ -14,9 +15,10 @@ from tulle.problems import Code, Problem
 
 
 class MarkConflicts:
-    """Reads the host's routing rules at each complete check. The reconciler calls ``differences`` only to
-    trigger that: nothing is repaired. ``describe`` returns the kernel objects that tulle wants, including its
-    routing rules.
+    """A ``Part`` of the reconciler that only observes: ``differences`` reads the host's routing rules at each
+    complete check, but never returns anything to repair. ``problems`` has the result.
+
+    ``describe`` returns the kernel objects that tulle wants, including its routing rules.
     """
 
     def __init__(self, describe: Callable[[], Iterable[KernelObject]]) -> None:

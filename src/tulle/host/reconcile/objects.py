@@ -1,7 +1,8 @@
-"""Desired kernel objects: links, addresses, routes, rules, sysctls, tc programs.
+"""Desired kernel objects: links, addresses, routes, sysctls and tc programs.
 
-Each is a ``KernelObject``: a value that can compare itself with the kernel, and restore itself there. Lists
-of them are in the order of their dependencies: a route after its link.
+Each is a ``KernelObject``: a value that can compare itself with the kernel, and restore itself there. A
+*description* is a list of them, in the order of their dependencies: a route comes after its link. If a link
+is missing, the objects on it report no difference.
 """
 
 from collections.abc import Iterable, Mapping
@@ -27,8 +28,10 @@ class KernelObject(Protocol):
     """The label of the metric for repairs."""
 
     def difference(self, rtnl: Rtnl) -> str:
-        """What is wrong with it, as a clause after its name: "was removed"; "" if nothing is. Raises
-        OSError."""
+        """What is wrong with the object, as a clause after its name, such as "was removed"; "" if nothing is.
+
+        Raises OSError.
+        """
 
     def restore(self, rtnl: Rtnl) -> None:
         """Create or correct it. Raises OSError or UserError."""
@@ -49,20 +52,18 @@ def restore(description: Iterable[KernelObject]) -> None:
 
 
 class DesiredLink(msgspec.Struct, frozen=True):
-    """The desired state of a network interface: it is up, and has these settings. ``index`` identifies it
-    even if it was renamed; 0: found by its name.
+    """The desired state of a network interface: it is up, uses ARP, and has these settings.
 
-    Values that are None are not compared. ``options``: bridge options; ``port``: its options as a port of the
-    bridge ``master``. Missing devices are not created here.
+    Settings that are None are not compared. A missing interface is not created here.
     """
 
     name: str
-    index: int = 0
+    index: int = 0  # finds the interface even if it was renamed; 0: it is found by its name
     mtu: int | None = None
     mac: str | None = None
-    master: str | None = None
-    options: Mapping[BridgeOption, int] = msgspec.field(default_factory=dict)
-    port: Mapping[PortOption, int] = msgspec.field(default_factory=dict)
+    master: str | None = None  # the name of the bridge whose port it is
+    options: Mapping[BridgeOption, int] = msgspec.field(default_factory=dict)  # if it is a bridge itself
+    port: Mapping[PortOption, int] = msgspec.field(default_factory=dict)  # as a port of ``master``
     kind: ClassVar[str] = "link"
 
     def __str__(self) -> str:
@@ -78,20 +79,24 @@ class DesiredLink(msgspec.Struct, frozen=True):
         if found is None or not changes:
             return
         if self.port:
-            # The bridge itself disables a port without a carrier, and enables it again.
+            # Leave the port's state to the bridge, which disables a port while it has no carrier.
             options = dict(self.port)
             options.pop(PortOption.STATE, None)
             changes.append(netlink.port_options(found.index, options))
         if found.name != self.name:  # Linux before 6.2 renames only devices that are down
             changes.insert(0, netlink.set_link(found.index, up=False))
-        usable = {"index": found.index, "flags": IFF_UP, "change": IFF_UP | IFF_NOARP}
-        rtnl.send([*changes, Request(netlink.NEWLINK, 0, usable, ())])
+        up_with_arp = {"index": found.index, "flags": IFF_UP, "change": IFF_UP | IFF_NOARP}
+        rtnl.send([*changes, Request(netlink.NEWLINK, 0, up_with_arp, ())])
 
     def _found(self, rtnl: Rtnl) -> Link | None:
         return rtnl.get(netlink.get_link_by_index(self.index) if self.index else netlink.get_link(self.name))
 
     def changes(self, found: Link | None, master: int) -> list[tuple[str, Request]]:
-        """What is wrong with the found link, each with the request that corrects it; none without a link."""
+        """What is wrong with the link ``found``, each with the request that corrects it; empty without a
+        link.
+
+        ``master`` is the index of the wanted bridge, or 0.
+        """
         if found is None:
             return []
         index = found.index
@@ -137,12 +142,14 @@ class OwnEntry(msgspec.Struct, frozen=True):
 
 
 class Address(msgspec.Struct, frozen=True):
+    """An IP address on the link with this name."""
+
     link: str
     address: netlink.Interface
     scope: int = netlink.SCOPE_GLOBAL
     label: str = ""
     deprecated: bool | None = None
-    """None accepts either."""
+    """Whether the address must be deprecated (valid, but not preferred); None accepts either."""
     kind: ClassVar[str] = "address"
 
     def __str__(self) -> str:
@@ -223,8 +230,9 @@ class TcProgram(msgspec.Struct, frozen=True):
         return f"the {self.direction.name.lower()} program on {_name(self.link)}"
 
     def difference(self, rtnl: Rtnl) -> str:
-        there = not _name(self.link) or filters.attached(self.link, self.direction) is not None
-        return "" if there else "was removed"
+        if not _name(self.link):
+            return ""
+        return "was removed" if filters.attached(self.link, self.direction) is None else ""
 
     def restore(self, rtnl: Rtnl) -> None:
         filters.attach(self.link, self.direction, self.program)

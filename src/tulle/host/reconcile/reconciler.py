@@ -1,14 +1,17 @@
-"""Restores everything on this machine that differs from its desired state.
+"""Restores everything that tulle owns on this machine, if it differs from its desired state.
 
-One check compares the desired with the actual state. It runs after notifications of the kernel, and every few
-seconds, because the kernel does not report every change. If another process changes something again and
-again, that object is *contested*: it is restored less often, and ``problems`` reports it. *Routine*
-notifications, which every start and exit of a Docker container causes, wait for the next periodic check.
+The desired state consists of *parts* (``Part``). A *check* asks each part for its differences and repairs
+them. It runs after notifications of the kernel, and also every few seconds, because the kernel does not
+report every change.
 
-A ``check`` asks each ``Part`` for its differences and restores them, in up to ``_PASSES`` passes. It is
-*complete* after a notification, while there are problems, and every tenth time. Otherwise, parts may skip
-the objects whose changes cause a notification. Notifications also reveal which process made a change, so that
-the log and the problem can name it.
+A check is *complete* after a notification, while there are problems, and every tenth time. In other checks,
+parts may skip the objects whose changes would have caused a notification. *Routine* notifications, which
+every start and exit of a Docker container causes, start no check: they only make the next periodic check
+complete.
+
+If another process changes an object again and again, that object is *contested*: it is restored less often,
+and ``problems`` reports it. Notifications reveal which process made a change, so the log and the problem can
+name that process.
 """
 
 import asyncio
@@ -56,19 +59,20 @@ INTERVAL = 4.0
 UNANNOUNCED = frozenset({"route", "sysctl"})
 """Kinds of objects whose changes cause no notification."""
 COMPLETE_INTERVAL = 10
-"""Without a notification, everything is compared only every tenth time, because notifications can be lost."""
+"""One in this many checks is complete even without a notification, because notifications can be lost."""
 DEBOUNCE = 0.2
 """Seconds to wait after a notification, because several changes often follow each other."""
 PACE = 1.0
 """Minimum seconds between two comparisons."""
 _PASSES = 3
-"""Comparisons in a row, because a repair can reveal other differences: a link that was down has lost its
-routes."""
+"""The maximum number of comparisons in one check. A repair can reveal other differences: for example, a link
+that was down has lost its routes.
+"""
 
 KINDS = ("address", "firewall", "link", "program", "route", "rule", "sysctl")
 """The labels of the metric for repairs."""
 _KIND_OF_MESSAGE = {16: "link", 20: "address", 32: "rule", 36: "program", 44: "program"}
-"""The kind of object by the first of four netlink message types (NEW, DEL, GET, SET)."""
+"""The kind of object in a netlink message, by the first of its four types (NEW, DEL, GET, SET)."""
 _END_OF_TRANSACTION = 10 << 8 | 15
 """NFT_MSG_NEWGEN, which also names the process that made the nftables transaction."""
 _PROCESS_NAME = 3  # NFTA_GEN_PROC_NAME
@@ -79,20 +83,21 @@ _REMEDIES = {
     ),
     "systemd-network": "add a .network file with Name=tulle* and Unmanaged=yes that sorts before the others",
 }
+"""What to do about a process that keeps changing tulle's objects, by its name in /proc."""
 
 
 class Difference(msgspec.Struct, frozen=True):
-    """A difference from the desired state: ``what`` is the object, ``wrong`` a clause after it ("was
-    removed")."""
+    """An object that differs from its desired state, and the function that repairs it."""
 
-    kind: str
-    what: str
-    wrong: str
+    kind: str  # one of ``KINDS``
+    what: str  # the object's name in messages, such as "the device tulle"
+    wrong: str  # a clause that follows the name, such as "was removed"
     restore: Callable[[], Awaitable[None]]
     """Raises OSError or UserError."""
     expected: bool = False
-    """Another process causes it in normal operation. It is restored each time, and is not counted or
-    logged."""
+    """Whether another process causes this difference in normal operation. Such a difference is repaired each
+    time, and is neither counted nor logged.
+    """
 
     def __str__(self) -> str:
         return f"{self.what} {self.wrong}"
@@ -104,7 +109,8 @@ class Part(Protocol):
     async def differences(self, complete: bool) -> Sequence[Difference]:
         """The current differences. Raises OSError or UserError.
 
-        ``complete`` False: there was no notification since the last comparison.
+        If ``complete`` is False, there was no notification since the last check. The part may then skip the
+        objects whose changes cause a notification.
         """
 
 
@@ -141,16 +147,18 @@ class KernelObjects:
 
 
 class Reconciler:
-    """``parts`` are restored in their order: later ones may depend on earlier ones."""
+    """Runs the checks. ``parts`` are restored in their order, so later parts may depend on earlier parts."""
 
     def __init__(self, parts: Iterable[Part] = ()) -> None:
         self.repairs: Counter[str] = Counter(dict.fromkeys(KINDS, 0))  # the number of repairs by kind
         self._parts = list(parts)
         self._repair_limit = RepairLimit()  # decides what is contested, and pauses its repairs
         self._problems: dict[str, Problem] = {}
-        """By the text of a difference, or by the class name of a part that cannot be read."""
+        """The current problems, by the text of the difference, or by the class name of an unreadable part."""
         self._contested: dict[str, Problem] = {}
-        """By the text of a contested difference. Its problem is in ``_problems`` only while it lasts."""
+        """The problem of each contested difference, by its text. It is copied to ``_problems`` whenever the
+        difference exists but its repair is paused.
+        """
         self._changed_by: dict[str, str] = {}
         """By kind of object: the process that made a change since the last check."""
         self._last_changed_by: dict[str, str] = {}
@@ -189,7 +197,10 @@ class Reconciler:
         return list(self._problems.values())
 
     async def adapt(self) -> None:
-        """Apply the settings of this launch to what a previous daemon left. Does not count as repairs."""
+        """At the daemon's start, adapt what a previous daemon left to the current settings.
+
+        These changes are not counted or logged as repairs.
+        """
         before = self.repairs.copy()
         if changed := await self.check(by_others=False):
             log.info("changed for this launch: %s", ", ".join(changed))
@@ -197,15 +208,16 @@ class Reconciler:
         self._repair_limit = RepairLimit()
 
     async def check(self, by_others: bool = True, complete: bool = True) -> list[str]:
-        """Compare everything now, and restore the differences; returns their descriptions.
+        """Compare everything now, and repair the differences. Returns the texts of the repaired differences.
 
-        ``by_others``: log them as changes by other processes. ``complete``: see Part.
+        ``by_others``: log them as changes by other processes. ``complete``: see ``Part``.
         """
         async with self._lock:
             restored: dict[str, Difference] = {}
             for _ in range(_PASSES):
                 before = len(restored)
                 seen: set[str] = set()  # the keys of ``_problems`` that are still current
+                # After a repair, compare completely: the repair may have revealed other differences.
                 for part in self._parts:
                     for found in await self._compare(part, seen, complete or bool(restored)):
                         seen.add(str(found))
@@ -226,6 +238,10 @@ class Reconciler:
             return list(restored)
 
     async def _compare(self, part: Part, seen: set[str], complete: bool) -> Sequence[Difference]:
+        """A part's differences.
+
+        If it cannot be read, report that as a problem, and add its key to ``seen``.
+        """
         try:
             return await part.differences(complete)
         except Exception as error:  # not even a bug may stop the later parts
@@ -278,6 +294,7 @@ class Reconciler:
         self._report(str(found), problem)
 
     def _report(self, what: str, problem: Problem, error: Exception | None = None) -> None:
+        """Store a problem under the key ``what``, and log it if it is new."""
         if self._problems.get(what) != problem:
             if error is None or isinstance(error, OSError | UserError):
                 log.error("%s", problem)
@@ -309,12 +326,18 @@ class Reconciler:
             self._check.request()
 
     def _kernel_changed(self, data: bytes) -> None:
+        """Handle an rtnetlink notification, and note which process has caused it."""
         self._notified(all(itertools.starmap(is_routine_for_links, messages(data))))
         kind = next((_KIND_OF_MESSAGE.get(message_type & ~3) for message_type, _ in messages(data)), None)
         if kind is not None and (name := _process(sender(data))):
             self._changed_by[kind] = name
 
     def _firewall_changed(self, data: bytes) -> None:
+        """Handle an nftables notification.
+
+        Only the last message of a transaction names its process. So the decision waits for that message, and
+        this daemon's own transactions are ignored.
+        """
         for kind, body in messages(data):
             if kind == _END_OF_TRANSACTION:
                 name = dict(attributes(body[4:])).get(_PROCESS_NAME, b"")

@@ -1,7 +1,7 @@
-"""Recognizes the netlink notifications that every start and exit of a Docker container causes, so that they
-do not wake the reconciler.
+"""Recognizes the *routine* netlink notifications, which every start and exit of a Docker container causes.
 
-They are rarely damage, so they wait for the next periodic comparison. A wrong guess only delays a repair.
+These changes hardly ever damage tulle's objects. So they do not wake the reconciler, and wait for its next
+periodic check instead. If a harmful change is mistaken for routine, its repair is only delayed.
 """
 
 import socket
@@ -23,7 +23,10 @@ _FEATURES_CHANGED = IFLA_EVENT, struct.pack("=I", IFLA_EVENT_FEATURES)
 _DOCKER_ENDPOINT = b"te", b"ti"
 """The name prefixes of the two ends of the veth pairs that tulle creates for Docker."""
 _ONE_SETTING = 20
-"""The size of a message about one changed sysctl. A new link reports all of them."""
+"""The size of a netconf message about one changed sysctl.
+
+The message of a new link is longer, because it has all settings.
+"""
 _FILTER_INFO = struct.Struct("=16xI")  # ``tcm_info``: the priority is in its upper 16 bits
 
 # NFT_MSG_NEWRULE and NFT_MSG_DELRULE, in the netlink subsystem of nftables.
@@ -39,13 +42,14 @@ _CONTAINER_CHAINS = {
 
 
 def is_routine_for_links(kind: int, body: bytes) -> bool:
-    """Whether an rtnetlink message is routine. Removed programs and the filters of other tools are never
-    routine.
+    """Whether an rtnetlink message is routine.
+
+    The removal of a tc filter or qdisc is never routine, and neither is a new filter of another tool.
     """
     if kind in _LINKS:
         is_endpoint = body.startswith(_DOCKER_ENDPOINT, _NAME_OFFSET)
         return is_endpoint or _FEATURES_CHANGED in attributes(body[_LINK_HEADER:])
-    if kind in _ADDRESSES:
+    if kind in _ADDRESSES:  # a new veth gets an IPv6 link-local address
         family, _length, _flags, scope = body[:4]
         return (family, scope) == (socket.AF_INET6, SCOPE_LINK)
     if kind == RTM_NEWTFILTER:
@@ -57,7 +61,7 @@ def is_routine_for_links(kind: int, body: bytes) -> bool:
 
 
 def is_routine_for_firewall(kind: int, body: bytes) -> bool:
-    """Whether an nftables message is routine: it adds or deletes a rule in one of these chains of Docker."""
+    """Whether an nftables message is routine: it adds or deletes a rule in one of ``_CONTAINER_CHAINS``."""
     if kind not in _NFT_RULES:
         return False
     rule = dict(attributes(body[4:]))

@@ -1,8 +1,11 @@
 """tulle's policy routing rules (``ip rule``), which the reconciler keeps in front of other software's rules.
 
-VPN clients add rules for all packets, for example `wg-quick` (its ``add_default``), or Tailscale with an exit
-node (its ``baseIPRules``), and cloud images for the addresses of containers. If these came first, replies to
-containers would leave the host.
+Some software adds rules that also match the packets for containers. VPN clients add rules for all packets,
+for example `wg-quick` (its ``add_default``) and Tailscale with an exit node (its ``baseIPRules``). Cloud
+images add rules for addresses that containers may have. If such a rule came first, replies to containers
+would leave the host.
+
+The kernel tries rules in the order of their priority, the lowest number first.
 """
 
 import errno
@@ -20,24 +23,27 @@ from tulle.host.netlink.rule_requests import GO_TO, TO_TABLE, UNREACHABLE, delet
 from tulle.host.netlink.values import RoutingRule
 
 KERNEL_PROTOCOL = 2
-"""systemd-networkd removes all foreign rules and routes, except those with the protocol ``kernel``
-(``manager_mark_routing_policy_rules`` and ``manager_mark_routes`` in systemd 255's src/network)."""
+"""The protocol ``kernel``, which tulle gives its rules. systemd-networkd removes all foreign rules and
+routes, except those with this protocol (``manager_mark_routing_policy_rules`` and ``manager_mark_routes`` in
+systemd 255's src/network).
+"""
 _INVERTED = 2
-"""The flag of a rule for all packets that do not match it."""
+"""The flag of a rule with "not": it applies to all packets that do not match its selectors."""
 _MIN_PRIORITY = 10
 """Foreign rules with a smaller priority number stay first, because our rules would not fit before them."""
 OWN_TABLES = range(6783, 6790)
 """All tulle routing tables."""
 _FORMER_MARKS = range(0x74756D, 0x747571)
-"""Early versions compared these as a whole; see ``host.firewall.marks``."""
+"""The marks of early tulle versions, whose rules compared all bits; see ``host.firewall.marks``."""
 
 
 class Rule(msgspec.Struct, frozen=True):
-    """One ``ip rule``. It selects ``table`` by addresses, UDP ports, incoming interface, or the bits of the
-    mark that are in ``mask``.
+    """One ``ip rule``. It selects packets by addresses, UDP ports, incoming interface, or the bits of the
+    mark that are in ``mask``. It has one of three actions:
 
-    ``table`` None: the packets skip our other rules, and are routed like the host's own packets. ``refused``:
-    their sender is told that there is no route.
+    - Normally, the packets are routed by ``table``.
+    - If ``table`` is None, they skip our other rules, and are routed like the host's own packets.
+    - With ``refused``, their sender is told that there is no route.
     """
 
     table: int | None
@@ -65,7 +71,7 @@ class Rule(msgspec.Struct, frozen=True):
         return mark & self.mask == self.mark and found.incoming == (self.incoming or "")
 
     def addition(self, priority: int, last: int, family: int) -> Request:
-        """The request that adds it. ``last``: the priority of the last one of our rules."""
+        """The request that adds this rule. ``last``: the priority of our last rule, the target of a skip."""
         return rule_request(
             netlink.NEWRULE,
             family,
@@ -101,16 +107,16 @@ class Rule(msgspec.Struct, frozen=True):
 
 
 class RoutingRules(msgspec.Struct, frozen=True):
-    """An ordered list of tulle's ``ip rule`` entries, as one ``KernelObject``. Every rule in the kernel with
-    one of their tables or marks is ours.
+    """An ordered list of tulle's ``ip rule`` entries, as one ``KernelObject``. Any rule in the kernel that
+    has the table or the mark of one of them is taken to be ours.
 
-    They get consecutive priorities that end at ``priority``. With ``first``, they get lower ones if that is
-    needed to precede other processes' rules that could match the same packets.
+    The rules get consecutive priorities that end at ``priority``. With ``first``, they move to lower numbers
+    if that is needed to precede another process's rules that could match the same packets.
     """
 
     rules: tuple[Rule, ...]
     priority: int
-    version: int = 4
+    version: int = 4  # the IP version
     first: bool = True
     kind: ClassVar[str] = "rule"
 
@@ -128,7 +134,10 @@ class RoutingRules(msgspec.Struct, frozen=True):
         return "came after another process's rules" if is_late else ""
 
     def restore(self, rtnl: Rtnl) -> None:
-        """See KernelObject. It adds before it removes, so that packets always have a route."""
+        """See KernelObject.
+
+        It adds the new rules before it removes the old, so packets always have a route.
+        """
         listed = self._list(rtnl)
         rivals = filter(_must_follow_ours, listed) if self.first else ()
         last = min([self.priority, *(rival.priority - 1 for rival in rivals)])
@@ -146,13 +155,16 @@ class RoutingRules(msgspec.Struct, frozen=True):
 
     def captured_marks(self, rtnl: Rtnl) -> Iterator[tuple[int, int]]:
         """The marks in other processes' rules that also match one of our rules, so that our rule captures
-        their packets. Each comes with our rule's mask."""
+        their packets. Yields pairs of such a mark and our rule's mask.
+        """
         by_mark = [rule for rule in self.rules if rule.mark is not None and rule.incoming is None]
         follows_ours = False
         for found in self._list(rtnl) if by_mark else ():
             if self._is_ours(found):
                 follows_ours = True
-            elif follows_ours or found.flags & _INVERTED:  # packets with the mark skip an inverted rule
+            elif follows_ours or found.flags & _INVERTED:
+                # An earlier rule gets its packets first. But if it is inverted, the packets with its mark
+                # pass it, and reach our rules.
                 mark = found.mark
                 yield from ((mark, rule.mask) for rule in by_mark if mark & rule.mask == rule.mark)
 
