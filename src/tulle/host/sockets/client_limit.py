@@ -1,6 +1,7 @@
 """Limits the number of clients and open files, so that clients cannot use up the daemon's file descriptors.
 
-The number of a new descriptor shows how many are open, because the kernel always assigns the lowest free one.
+The kernel always assigns the lowest free descriptor. So a new connection with a high descriptor shows that
+the process is close to its limit, and nothing has to count open files.
 """
 
 import logging
@@ -13,14 +14,15 @@ from tulle.errors import UserError
 log = logging.getLogger(__name__)
 
 WANTED_FILES = 65_536
-"""The limit that the daemon sets at its start; the usual limit of 1,024 is too low."""
+"""The limit of open files that the daemon sets at its start; the usual limit of 1,024 is too low."""
 
 MIN_FILES = 128
-"""Descriptors without which no daemon can work."""
+"""The daemon refuses to start if it may open fewer files."""
 
 RESERVE = 128
-"""Descriptors that are not available for clients (at most an eighth of all): for netlink, namespaces, the
-disk and connections to other hosts."""
+"""The number of descriptors that are kept from clients, for netlink, namespaces, the disk and connections to
+other hosts. With a low file limit, only an eighth of all descriptors is reserved.
+"""
 
 _SHARE = 16
 """The clients of one listener may use 1/16 of all descriptors."""
@@ -46,24 +48,27 @@ def raise_file_limit() -> None:
 
 
 def in_reserve(descriptor: int) -> bool:
-    """Whether this descriptor of a client's connection is one of the reserved ones."""
+    """Whether a new client's descriptor is so high that it is one of the reserved descriptors."""
     limit = file_limit()
     return descriptor >= limit - min(RESERVE, limit // 8)
 
 
 class ClientLimit:
-    """Admits at most ``limit`` clients to one listener. A further client displaces an existing one.
+    """Admits at most ``limit`` clients to one listener. At the limit, a new client displaces an existing one.
 
-    The caller groups clients by source, such as their address. The source with the most clients loses the
-    client that was idle longest. If none is idle, it loses a busy client, but only to a source that has at
-    least two clients fewer. So no source can keep out others.
+    The caller groups clients by source, such as their IP address. The displaced client always belongs to a
+    source with the most clients, so that no source can keep out others:
+
+    1. If that source has idle clients, the client that has been idle longest is dropped.
+    2. Otherwise its oldest busy client is dropped, if the new client's source has at least two clients fewer.
+    3. Otherwise the new client is refused.
     """
 
     def __init__(self, limit: int) -> None:
         self._limit = limit
         self._idle: dict[Hashable, Callable[[], object]] = {}
         self._busy: dict[Hashable, Callable[[], object]] = {}
-        """Both have the function that drops each client, the oldest first."""
+        """``_idle`` and ``_busy`` map each client to the function that closes it, the oldest client first."""
         self._sources: dict[Hashable, Hashable] = {}
 
     def __len__(self) -> int:
@@ -72,10 +77,11 @@ class ClientLimit:
     def enter(
         self, client: Hashable, descriptor: int, drop: Callable[[], object], source: Hashable = None
     ) -> bool:
-        """Add a new client, which is idle at first. Returns False if it must be closed, because no client can
-        be displaced.
+        """Add a new client, which is idle at first. Returns False if no client can be displaced for it; the
+        caller must then close the connection.
 
-        ``drop`` closes its connection; ``leave`` need not be called after that.
+        ``drop`` is called to close the client's connection if it is displaced later. ``leave`` need not be
+        called after that.
         """
         if len(self) >= min(self._limit, file_limit() // _SHARE) or in_reserve(descriptor):
             dropped = self._client_to_drop(source)
@@ -89,11 +95,12 @@ class ClientLimit:
         return True
 
     def _client_to_drop(self, source: Hashable) -> Hashable | None:
-        """The client to drop for one more of ``source``; None if the new client must be dropped itself."""
-        sizes = Counter(self._sources.values())
-        largest = max(sizes.values(), default=0)
-        busy = self._busy if sizes[source] + 1 < largest else {}
-        return next((key for key in (*self._idle, *busy) if sizes[self._sources[key]] == largest), None)
+        """The client to displace for a new client from ``source``; None if the new client is refused."""
+        counts = Counter(self._sources.values())
+        largest = max(counts.values(), default=0)
+        may_drop_busy = counts[source] + 1 < largest
+        candidates = (*self._idle, *self._busy) if may_drop_busy else self._idle
+        return next((client for client in candidates if counts[self._sources[client]] == largest), None)
 
     def busy(self, client: Hashable) -> None:
         """A request of this client has started, so idle clients are dropped before it."""

@@ -1,6 +1,7 @@
-"""The C structures of ``sendmsg`` and ``recvmsg``.
+"""The C structures for calling ``sendmmsg`` and ``recvmmsg`` through ctypes.
 
-They are reused between calls, so that many buffers cost Python no more than one.
+Callers fill the structures once, and reuse them for every call. So a call with many buffers takes no more
+time in Python than a call with one buffer.
 """
 
 import ctypes
@@ -54,7 +55,10 @@ _recvmmsg.argtypes = (ctypes.c_int, ctypes.c_void_p, ctypes.c_uint, ctypes.c_int
 
 
 def recvmmsg(descriptor: int, messages: int, count: int) -> int:
-    """Receive up to ``count`` messages into the array at this address; returns how many. Raises OSError."""
+    """Receive up to ``count`` messages without blocking, and return their number. Raises OSError.
+
+    ``messages`` is the memory address of an array of ``Message``.
+    """
     received = _recvmmsg(descriptor, messages, count, socket.MSG_DONTWAIT, None)
     if received < 0:
         problem = ctypes.get_errno()
@@ -65,7 +69,9 @@ def recvmmsg(descriptor: int, messages: int, count: int) -> int:
 
 
 class Memory:
-    """Memory at a fixed address, with a view for Python."""
+    """A buffer that both sides can use: C code through ``address``, and Python through
+    ``data`` or ``view``.
+    """
 
     def __init__(self, size: int) -> None:
         self.data = bytearray(size)
@@ -74,7 +80,7 @@ class Memory:
 
 
 def room(size: int) -> memoryview:
-    """Zeroed memory, which is only allocated when it is written."""
+    """A buffer of zeros. The kernel allocates each of its pages only when it is first written."""
     return memoryview(mmap.mmap(-1, size, mmap.MAP_PRIVATE | mmap.MAP_ANONYMOUS))
 
 
@@ -89,21 +95,23 @@ def at_word(field: Any) -> int:
 
 
 class Vectors:
-    """An array of ``struct iovec`` at ``address``, for the buffers that one call fills or sends in order."""
+    """An array of ``struct iovec`` at ``address``, with one element for each of the buffers ``pieces``.
+
+    One system call fills or sends these buffers in order.
+    """
 
     def __init__(self, pieces: Sequence[memoryview]) -> None:
         self.pieces = pieces
         self._memory = Memory(len(pieces) * VECTOR)
         self.address = self._memory.address
-        # The buffer that ``shorten`` has last cut. ``_words`` has each buffer's address, then its length.
-        self._short = 0
-        self._words = self._memory.view.cast("L")
+        self._short = 0  # the index of the buffer that ``shorten`` has last cut
+        self._words = self._memory.view.cast("L")  # each buffer's address, then its length
         for number, piece in enumerate(pieces):
             self._words[2 * number] = address_of(piece)
             self._words[2 * number + 1] = len(piece)
 
     def join(self, first: int, count: int) -> bytes:
-        """The contents of ``count`` buffers, as they would be sent."""
+        """The contents of ``count`` buffers from index ``first`` on. The last of them may be shortened."""
         end = first + count - 1
         return b"".join((*self.pieces[first:end], self.pieces[end][: self._words[2 * end + 1]]))
 

@@ -1,7 +1,8 @@
-"""Dual-stack sockets for IPv4 and IPv6, and the forms of their addresses.
+"""Creates dual-stack sockets for IPv4 and IPv6, and converts between their addresses and tulle's.
 
-Such a socket has IPv4 addresses as ``::ffff:192.0.2.7``. Everywhere else they are ``192.0.2.7``, and
-link-local IPv6 addresses end with their zone: ``fe80::7%eth0``.
+A dual-stack socket writes an IPv4 address as ``::ffff:192.0.2.7``, and has the zone of a link-local IPv6
+address as a separate interface index. tulle's ``Address`` is a pair of IP address and port, in which these
+are ``192.0.2.7`` and ``fe80::7%eth0``.
 """
 
 import socket
@@ -15,38 +16,40 @@ from tulle.mesh.mesh_events import Address
 
 _IPV4, _IPV6 = struct.Struct("=H2s4s"), struct.Struct("=H2s4x16sI")
 NAME_SIZE = _IPV6.size
-"""Bytes for the address of any socket."""
+"""The size of a buffer that holds the ``struct sockaddr`` of either family."""
 
 _MAPPED = "::ffff:"
 _BACKLOG = 128
 
 
 def bound_socket(kind: socket.SocketKind, address: str, port: int) -> socket.socket:
-    """A socket that is bound to this address, and listens if it is for TCP. "" or ``::``: to all addresses of
-    this host. On a host without IPv6, these are the IPv4 addresses. The host need not have the address yet.
-    Raises OSError.
+    """Create a socket that is bound to this address and port. A TCP socket also listens. Raises OSError.
+
+    The address "" or ``::`` means all addresses of this host, or only the IPv4 addresses if the host has no
+    IPv6. Any other address can be bound even before the host has it.
     """
     family = socket.AF_INET6 if ":" in address else socket.AF_INET
     if address in ("", "::"):
         family = socket.AF_INET6 if socket.has_dualstack_ipv6() else socket.AF_INET
         address = "::" if family == socket.AF_INET6 else "0.0.0.0"
-    # Without the protocol, asyncio would not turn off Nagle's algorithm (its ``_set_nodelay``, Python 3.14).
+    # asyncio disables Nagle's algorithm only if the protocol is explicit (its ``_set_nodelay``, Python 3.14).
     protocol = socket.IPPROTO_TCP if kind == socket.SOCK_STREAM else 0
-    made = socket.socket(family, kind | socket.SOCK_CLOEXEC, protocol)
+    sock = socket.socket(family, kind | socket.SOCK_CLOEXEC, protocol)
     try:
         if kind == socket.SOCK_STREAM:
-            made.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+            sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         if family == socket.AF_INET6:
-            made.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)
-        if address != "::":  # there, it would let replies come from an IPv6 address that the host has lost
-            allow_missing_address(made)
-        made.bind(for_socket((address, port), family))
+            sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)
+        # On ``::``, this option would let the socket reply from an IPv6 address that the host has lost.
+        if address != "::":
+            allow_missing_address(sock)
+        sock.bind(for_socket((address, port), family))
         if kind == socket.SOCK_STREAM:
-            made.listen(_BACKLOG)
+            sock.listen(_BACKLOG)
     except OSError:
-        made.close()
+        sock.close()
         raise
-    return made
+    return sock
 
 
 def allow_missing_address(unbound: socket.socket) -> None:
@@ -65,7 +68,7 @@ def is_own_address(address: str) -> bool:
 
 
 def from_socket(name: tuple[Any, ...]) -> Address:
-    """The address that a method of a socket returned."""
+    """Convert a tuple from a socket's method, such as ``getpeername``, to an ``Address``."""
     ip, port, *rest = name
     if ip.startswith(_MAPPED) and "." in ip:
         return ip.removeprefix(_MAPPED), port
@@ -73,7 +76,7 @@ def from_socket(name: tuple[Any, ...]) -> Address:
 
 
 def for_socket(address: Address, family: int) -> tuple[Any, ...]:
-    """The address for the methods of a socket of this family."""
+    """Convert an ``Address`` to the tuple that ``bind`` or ``connect`` needs on a socket of this family."""
     ip, port = address
     if family == socket.AF_INET:
         return address
@@ -82,7 +85,7 @@ def for_socket(address: Address, family: int) -> tuple[Any, ...]:
 
 
 def pack(address: Address, family: int) -> bytes:
-    """``struct sockaddr`` for a socket of this family. Raises OSError if it cannot reach this address."""
+    """The ``struct sockaddr`` for a socket of this family. Raises OSError for IPv6 on an IPv4 socket."""
     return _pack(address, family) if "%" in address[0] else _pack_cached(address, family)
 
 
@@ -105,11 +108,13 @@ def _pack(address: Address, family: int) -> bytes:
 
 
 _pack_cached = lru_cache(maxsize=1024)(_pack)
-"""Only for addresses without a zone, because an interface can be created again with another index."""
+"""Only for addresses without a zone: the zone's interface may be recreated with another index."""
 
 
 def _index(zone: str) -> int:
-    """The number of an interface, which can also be given instead of its name; 0 if it is gone."""
+    """The interface index of a zone, which is an interface's name or index; 0 if no interface
+    has that name.
+    """
     with suppress(OSError):
         return int(zone) if zone.isdecimal() else socket.if_nametoindex(zone)
     return 0

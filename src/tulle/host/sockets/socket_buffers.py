@@ -9,8 +9,8 @@ _FORCED = {socket.SO_SNDBUF: 32, socket.SO_RCVBUF: 33}
 def set_buffer_size(any_socket: socket.socket, option: int, size: int) -> bool:
     """Set SO_SNDBUF or SO_RCVBUF. Returns whether the buffer has at least this size.
 
-    In a user namespace, such as an unprivileged LXC container, even root cannot exceed the sysctls
-    net.core.wmem_max and net.core.rmem_max.
+    Root may normally exceed the sysctls net.core.wmem_max and net.core.rmem_max. In a user namespace, such as
+    an unprivileged LXC container, it may not, and the buffer can stay smaller.
     """
     try:
         any_socket.setsockopt(socket.SOL_SOCKET, _FORCED[option], size)

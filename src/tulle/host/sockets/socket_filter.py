@@ -1,9 +1,11 @@
-"""A socket filter for the mesh's UDP port, with which the kernel drops datagrams that belong to no known
-sleeve path before the daemon has to read them.
+"""A socket filter for the mesh's UDP port. With it, the kernel drops datagrams that belong to no known sleeve
+path, so the daemon does not have to read them.
 
-Every datagram begins with bytes that identify its path: the index chosen by its receiver, or the name of a
-Weave Net peer. The source address does not matter, so peers may move. The filter is a classic BPF program,
-which every kernel has: a binary search for the first four bytes, then a comparison of the rest.
+Every datagram begins with a *prefix* that identifies its path: an index that the receiver has chosen, or the
+peer ID of a Weave Net peer. The filter ignores the source address, so a peer's address may change.
+
+The filter is a classic BPF program, which every kernel supports. It does a binary search for the *head*, the
+first four bytes of the prefix, and then compares the rest.
 """
 
 import ctypes
@@ -16,7 +18,7 @@ _ATTACH, _DETACH = 26, 27  # SO_ATTACH_FILTER and SO_DETACH_FILTER
 _INSTRUCTION = struct.Struct("=HBBI")
 _PROGRAM = struct.Struct("@HP")
 LOAD_WORD, LOAD_HALF, EQUAL, _AT_LEAST, _JUMP, RETURN = 0x20, 0x28, 0x15, 0x35, 0x05, 0x06
-_UDP_HEADER, _HEAD = 8, 4  # in bytes; the head is the part of a prefix that is searched for
+_UDP_HEADER, _HEAD = 8, 4  # sizes in bytes
 _EVERYTHING = 0xFFFFFFFF  # a filter returns how many bytes of the datagram to keep
 _MAX_INSTRUCTIONS = 4096
 """Maximum length of a program in the kernel."""
@@ -36,12 +38,14 @@ def program(prefixes: Collection[bytes]) -> list[Instruction]:
 
 
 def _search(heads: Sequence[int], rests: Mapping[int, Sequence[bytes]]) -> list[Instruction]:
-    """The binary search among ``heads``, the sorted first four bytes of the prefixes. ``rests``: the
-    remaining bytes of the prefixes with each head.
+    """The instructions of a binary search among the sorted ``heads``, for the head that is already loaded.
+
+    ``rests`` has, for each head, the remaining bytes of the prefixes that begin with it.
     """
     if len(heads) > 1:
         middle = len(heads) // 2
         lower, upper = _search(heads[:middle], rests), _search(heads[middle:], rests)
+        # From the middle head on, take the jump over the lower half. Below it, skip that jump.
         return [(_AT_LEAST, 0, 1, heads[middle]), (_JUMP, 0, 0, len(lower)), *lower, *upper]
     if not heads:
         return [DROP]
@@ -64,7 +68,8 @@ def accept_only(udp: socket.socket, prefixes: Collection[bytes]) -> bool:
     code = program(prefixes)
     if len(code) <= _MAX_INSTRUCTIONS and attach(udp, code):
         return True
-    with suppress(FileNotFoundError):  # the memory limit may allow one filter, but not two
+    # Remove the old filter and try again: the socket's memory limit may allow one filter, but not two.
+    with suppress(FileNotFoundError):
         udp.setsockopt(socket.SOL_SOCKET, _DETACH, 0)
     return len(code) <= _MAX_INSTRUCTIONS and attach(udp, code)
 

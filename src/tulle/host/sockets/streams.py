@@ -1,8 +1,9 @@
-"""Two-way byte streams with half-close, as Docker clients need them.
+"""Two-way byte streams with half-close, as Docker clients need them: one direction may end while the other
+continues.
 
-asyncio's own streams close both directions of a TLS connection when the other side ends one
-(``_call_eof_received`` and ``can_write_eof`` in Python 3.14's asyncio/sslproto.py). ``docker run -i`` over
-TLS would lose its output.
+asyncio's own streams close both directions of a TLS connection when the other side ends its direction
+(``_call_eof_received`` and ``can_write_eof`` in Python 3.14's asyncio/sslproto.py). With them, ``docker run
+-i`` over TLS would lose its output when its input ends.
 """
 
 import asyncio
@@ -18,7 +19,7 @@ CHUNK = 1 << 16
 """Bytes per read."""
 
 _BULK = 1 << 20
-"""Bytes after which the kernel copies the rest of a stream."""
+"""After this many bytes, ``copy`` lets the kernel copy the rest of an unencrypted stream, with ``splice``."""
 
 _PIPE_SIZE = 1 << 18
 _SET_PIPE_SIZE = 1031
@@ -30,13 +31,13 @@ class Stream(Protocol):
     """A connection. Its errors are OSError."""
 
     async def receive(self) -> bytes:
-        """Receive some bytes; none at the end of the stream."""
+        """Receive some bytes. The result is empty at the end of the stream."""
 
     async def send(self, data: bytes) -> None:
         """Send all of ``data``."""
 
     async def end(self) -> None:
-        """End the stream to the other side, and keep receiving."""
+        """Tell the other side that this side has finished sending. Receiving still works."""
 
     def close(self) -> None:
         """Close the connection. No other call may be in progress."""
@@ -99,7 +100,8 @@ class TlsStream:
             await self._flush()
 
     async def end(self) -> None:
-        unread = self._incoming.read()  # during the shutdown, OpenSSL treats incoming data as an error
+        # Set the unread input aside, because OpenSSL treats incoming data as an error during the shutdown.
+        unread = self._incoming.read()
         with contextlib.suppress(OSError):  # ``unwrap`` raises because the other side has not ended yet
             self._tls.unwrap()
         self._incoming.write(unread)
@@ -110,6 +112,7 @@ class TlsStream:
         self._plain.close()
 
     async def _until_done[Result](self, step: Callable[[], Result]) -> Result:
+        """Call a TLS operation, and give it data from the connection until it no longer needs more."""
         while True:
             try:
                 result = step()
@@ -124,7 +127,11 @@ class TlsStream:
                 return result
 
     async def _flush_unless_sending(self) -> None:
-        """The other side may not read until it can write, so a receiver must not wait for a sender."""
+        """Send the pending TLS output, unless another task is already sending.
+
+        Waiting for that task could deadlock: the other side may not read until it can write, and it can only
+        write while this side keeps receiving.
+        """
         if not self._sending.locked():
             await self._flush()
 
@@ -161,14 +168,17 @@ async def _splice(read: socket.socket, write: socket.socket) -> None:
 
 
 async def _move(source: int, target: int, max_size: int, watched: socket.socket, *, to_read: bool) -> int:
-    """Splice once ``watched`` is ready, and yield to the event loop. Returns the number of bytes."""
+    """Splice one piece from ``source`` to ``target``, and return its size; 0 at the end of the stream.
+
+    If that would block, wait until the socket ``watched`` is readable (``to_read``) or writable.
+    """
     while True:
         try:
             size = os.splice(source, target, max_size, flags=os.SPLICE_F_NONBLOCK | os.SPLICE_F_MOVE)
         except BlockingIOError:
             await _ready(watched, to_read=to_read)
         else:
-            await asyncio.sleep(0)
+            await asyncio.sleep(0)  # let other tasks run
             return size
 
 
