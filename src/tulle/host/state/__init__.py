@@ -1,1 +1,3 @@
-"""The files that outlive the daemon: the state file, its backup, the host key and the safeguards."""
+"""The files that outlive the daemon: the state file (``store``), its backup, the host key, and the
+``safeguards``, which are security settings that are also kept outside the state directory.
+"""

@@ -15,7 +15,7 @@ def replace_file(path: Path, data: bytes, mode: int | None, *, sync: bool = True
     """Create or replace the file. Raises OSError, and leaves the old file then.
 
     The group, ACL and SELinux label of the old file stay, because an administrator may have set them for its
-    readers. ``mode`` None: its mode and owner stay too, and a new file is private.
+    readers. If ``mode`` is None, the old file's mode and owner stay too, and a new file gets the mode 0600.
 
     Without ``sync``, it does not wait for the disk, and a power failure may leave an empty file.
     """
@@ -37,6 +37,7 @@ def replace_file(path: Path, data: bytes, mode: int | None, *, sync: bool = True
 
 
 def _set_permissions(handle: int, replaced: Path, mode: int | None) -> None:
+    """Give the new file ``handle`` its mode, and what ``replace_file`` keeps of the file ``replaced``."""
     with suppress(FileNotFoundError):
         if stat.S_ISREG((old := replaced.lstat()).st_mode):
             # An unprivileged process, a user namespace or the file system may refuse each of these.
@@ -50,10 +51,10 @@ def _set_permissions(handle: int, replaced: Path, mode: int | None) -> None:
 
 
 def overwrite_file(path: Path, data: bytes) -> None:
-    """Change an existing file in place, because a bind mount would not follow ``replace_file``.
+    """Change an existing file in place. A bind mount of the file would not see ``replace_file``'s new file.
 
-    Raises OSError, and restores the old content then. That fits on a full disk, because the file is only
-    truncated at the end, and so still has its blocks.
+    After an OSError, the old content is restored and the error is raised. The restoration works even on a
+    full disk: the file is only truncated after a complete write, so it still has its old blocks.
     """
     with path.open("r+b", buffering=0) as file:
         old = file.readall()
@@ -83,7 +84,7 @@ def sync_directory(directory: Path) -> None:
 def write_private(path: Path, data: bytes) -> None:
     """Like ``replace_file``, for a secret, which only its owner can read.
 
-    A file that is already correct is left alone, so that a full disk causes no error then.
+    A file that already has this content and mode is not written again, so this also succeeds on a full disk.
     """
     if not _is_private_copy(path, data):
         replace_file(path, data, _PRIVATE)

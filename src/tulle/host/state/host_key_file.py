@@ -1,6 +1,7 @@
-"""The file with this host's key, in the state directory: readable for root only.
+"""The file with this host's key, in the state directory. Only root can read it.
 
-The state file has a copy, so the key survives the loss of one of the two files.
+The file holds the *seed* from which the key pair is derived. The state file has a copy of the seed, so the
+key survives the loss of either file.
 """
 
 from base64 import b64decode, b64encode
@@ -25,9 +26,10 @@ _RECORD = ("daemon", FILE)
 def own_key(
     directory: Path, records: Iterable[tuple[str, str, bytes]], rng: Random
 ) -> tuple[HostKey, Sequence[Record], Sequence[str]]:
-    """The key, which is created at the first start; the records to save; and messages for the log.
+    """Read this host's key, or create it at the first start. A missing or damaged key file is written again.
 
-    Raises StorageError if the file cannot be read or written.
+    Returns the key, the records that the caller must save in the state file, and messages for the log. Raises
+    StorageError if the file cannot be read or written.
     """
     path = directory / FILE
     copy = next((value for *name, value in records if tuple(name) == _RECORD), b"")
@@ -66,6 +68,11 @@ def remove_key(directory: Path) -> Save:
 
 
 def _notes(path: Path, data: bytes | None, seed: bytes | None, saved: bytes | None) -> list[str]:
+    """The warnings about a missing or damaged key file; none at the first start.
+
+    ``data`` is the file's content, ``seed`` the seed in it, and ``saved`` the copy. Each is None if there is
+    none.
+    """
     if seed is not None or (data is None and saved is None):
         return []
     what = "is missing" if data is None else "is damaged"
@@ -86,6 +93,7 @@ def _read(path: Path) -> bytes | None:
 
 
 def _parsed(data: bytes | None) -> bytes | None:
+    """The seed in the content of a key file; None if the file is missing or damaged."""
     if data is None or not data.startswith(_PREFIX):
         return None
     try:

@@ -1,8 +1,9 @@
-"""Files outside the state directory, so that losing that directory does not lower security: a mark that this
-host is in an encrypted cluster, and a copy of the allow rules.
+"""Files outside the state directory, so that losing that directory does not lower security. One file marks
+that this host is in an encrypted cluster, and another has a copy of the allow rules.
 
-The machine's daemon keeps these files in /etc/tulle. Any other daemon has them beside its state directory:
-``/srv/second.encrypted`` for ``/srv/second``.
+The machine's regular daemon, with the default state directory or the service's, keeps these files in
+/etc/tulle. Any other daemon has them beside its state directory: ``/srv/second.encrypted`` for
+``/srv/second``.
 """
 
 import contextlib
@@ -17,8 +18,8 @@ from tulle.host.state.atomic_files import write_private
 
 DIRECTORY = Path("/etc/tulle")
 ENCRYPTED = "encrypted"
-"""The file whose mere existence says that this host belongs to an encrypted cluster. ``cluster leave``
-removes it.
+"""The file whose existence says that this host belongs to an encrypted cluster. It also lists the digests of
+replaced passwords. ``cluster leave`` removes it.
 """
 POLICIES = "policies.json"
 """A copy of the allow rules that ``policy add`` has set. It outlasts ``cluster leave``."""
@@ -40,8 +41,10 @@ def path_of(state_dir: str, name: str) -> Path:
 
 
 def _is_of_service(state_dir: str) -> bool:
-    """Whether /etc/default/tulle gives the service this state directory. Its files are then in /etc/tulle
-    too: a place beside the directory could be lost with the same disk.
+    """Whether /etc/default/tulle gives the service this state directory.
+
+    The service's files are in /etc/tulle even then, because files beside the directory could be lost with the
+    same disk.
     """
     try:
         settings = _SETTINGS.read_bytes()
@@ -81,7 +84,7 @@ def remove(path: Path) -> None:
         return
     path.unlink()
     if path.parent == DIRECTORY:
-        with contextlib.suppress(OSError):  # users keep their own files there
+        with contextlib.suppress(OSError):  # the directory is not empty, for example with a user's own files
             DIRECTORY.rmdir()
 
 

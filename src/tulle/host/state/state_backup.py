@@ -38,7 +38,7 @@ def write_backup(state_file: Path, target: Path, check: Callable[[Sequence[Recor
 
 def _copy(state_file: Path, copy: Path) -> None:
     with closing(connect_existing(state_file)) as source, closing(connect_existing(copy)) as destination:
-        # If the file is locked, a read times out, while ``backup`` would wait for ever.
+        # Read something first: if the file is locked, a read times out, but ``backup`` would wait forever.
         source.execute("BEGIN")
         source.execute("SELECT count(*) FROM records").fetchone()
         source.backup(destination)

@@ -2,14 +2,17 @@
 
 A commit is one transaction, which is on the disk when the call returns (write-ahead log,
 ``synchronous=FULL``). So an address that is handed out after a commit is never handed out again after a power
-failure. A lock file prevents two daemons from using the same state. A damaged file is renamed, never
-overwritten. ``notes`` reports damaged and empty files.
+failure. A lock file prevents two daemons from using the same state.
 
-The files may be deleted or replaced while they are open, and later writes would be lost. So all records are
-also kept in memory, and the files are written again from them.
+``Store`` also handles three kinds of trouble:
 
-A daemon also starts while the disk is full: records that did not change need no write, and the database is
-then opened in SQLite's *exclusive* mode, which needs no index file (``-shm``), but keeps other processes out.
+- The file is damaged. It is renamed, never overwritten, and the daemon starts without it. ``notes`` reports
+  that, and also an empty file.
+- The files are deleted or replaced while they are open, so that later writes would be lost. All records are
+  also kept in memory, and the files are written again from there.
+- The disk is full when the daemon starts. The database is then opened in SQLite's *exclusive* mode, which
+  needs no index file (``-shm``), but keeps other processes out. The daemon can start, because committing an
+  unchanged record writes nothing.
 """
 
 import contextlib
@@ -41,6 +44,7 @@ _PID_DIGITS = 10
 _ROOM = 1 << 20
 """Bytes that must be free before an operation that must not be interrupted by a full disk."""
 _ROOM_FOR_INDEX = 1 << 16
+"""Bytes that must be free for SQLite's index file, before the exclusive mode ends."""
 
 
 class Record(NamedTuple):
@@ -67,7 +71,7 @@ class _Unreadable(Exception):
 
 
 class Store:
-    """Holds the state file's lock. Several threads may use it; they wait for each other."""
+    """The open state file, with the lock of its directory. Several threads may use it, one at a time."""
 
     def __init__(self, path: str | os.PathLike[str]) -> None:
         """Open or create the file at ``path``, and its directory (mode 0700) where missing.
@@ -95,7 +99,7 @@ class Store:
             self._release()
             raise
         self._file_ids = self._identify_files()
-        """Identifies the files that are open. ``_restore_files`` writes new ones if the disk has others."""
+        """The result of ``_identify_files`` for the open files. It changes if they are replaced."""
         self._repairs: list[str] = []
         """The messages for the next ``check_files``."""
 
@@ -109,8 +113,9 @@ class Store:
     def commit(self, changes: Iterable[Change]) -> None:
         """Write all changes or none of them; they are on the disk when this returns.
 
-        After a StorageError the call may be repeated. Nothing was written then, unless the files were deleted
-        during the write and could not be restored: the changes are then in memory, and are written with them.
+        After a StorageError, the call may be retried. Normally nothing was written then. The exception is
+        that the files were deleted during the write, and could not be restored: the changes are then in
+        memory, and reach the disk when the files are restored.
         """
         wanted = {(change.kind, change.key): change.value for change in changes}  # the last change wins
         with self._thread_lock:
@@ -155,7 +160,7 @@ class Store:
         """Write the files again from memory, if they were deleted or replaced. Raises StorageError."""
         if self._is_exclusive or self._identify_files() == self._file_ids:
             return
-        self._file_ids = ()  # equals no files, so the next call tries again after an error
+        self._file_ids = ()  # matches no files, so after an error, the next call tries again
         try:
             self.path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
             if not _is_open(self._lock_file, self.path.parent / _LOCK):
@@ -163,7 +168,7 @@ class Store:
                 os.close(self._lock_file)
                 self._lock_file = lock
             aside = _move_aside(self.path) if path_exists(self.path) else None
-            self._connection.close()  # first, because it deletes the -wal and -shm files by their names
+            self._connection.close()  # before the new files exist: closing deletes -wal and -shm by name
             self._write_new()
             self._connection = _connect(self.path)
         except (sqlite3.Error, OSError) as error:
@@ -183,11 +188,15 @@ class Store:
             new.with_name(new.name + suffix).unlink(missing_ok=True)
         self._connection = _connect(new)
         self._write_all([(kind, key, value) for (kind, key), value in self._known.items()])
-        self._connection.close()  # now all of it is in the one file
+        self._connection.close()  # closing merges the write-ahead log into the file
         new.replace(self.path)
 
     def _identify_files(self) -> tuple[int, ...]:
-        """The inodes of all files, and whether the database has content; (0,) if a file is missing."""
+        """A value that changes when a file is replaced, or when the database is truncated to nothing.
+
+        It has the inode and device of each file, and whether the database has content. It is (0,) if a file
+        is missing.
+        """
         numbers = []
         for path in (str(self.path.parent / _LOCK), *(f"{self.path}{suffix}" for suffix in _SUFFIXES)):
             try:
@@ -200,7 +209,10 @@ class Store:
         return (*numbers, int(os.path.getsize(self.path) > 0))
 
     def check_room(self, size: int = _ROOM) -> None:
-        """Raise StorageError unless the disk has space for many commits."""
+        """Raise StorageError unless ``size`` bytes can be allocated.
+
+        The default is enough for many commits.
+        """
         try:
             with tempfile.TemporaryFile(dir=self.path.parent) as trial:
                 os.posix_fallocate(trial.fileno(), 0, size)
@@ -208,7 +220,11 @@ class Store:
             raise StorageError(self._explain(error)) from error
 
     def check_free_space(self) -> None:
-        """Like ``check_room``, but writes only if the disk looks full: root may have reserved blocks."""
+        """A cheaper ``check_room``, which tries the allocation only if the disk reports too little free
+        space.
+
+        That report alone is not enough, because root may still use the disk's reserved blocks.
+        """
         try:
             free = shutil.disk_usage(self.path.parent).free
         except OSError as error:
@@ -223,7 +239,10 @@ class Store:
             self._release()
 
     def _release(self) -> None:
-        """Release the lock. A new file that got no record is removed: it would pass for a damaged one."""
+        """Release the lock. If this object has created the file and stored no record, remove the file.
+
+        The next start would mistake such an empty file for a damaged one.
+        """
         try:
             if self._is_new and not self._known:
                 for suffix in _SUFFIXES:
@@ -284,6 +303,7 @@ class Store:
             raise StorageError(self._explain(error)) from error
 
     def _explain(self, error: Exception) -> str:
+        """The message for a failed write, with a remedy that fits the error."""
         text = str(error)
         if isinstance(error, MemoryError):
             cause = shortage(error)
@@ -297,7 +317,7 @@ class Store:
 
 
 def why_unusable(path: Path) -> str:
-    """Why this file has no state of a host; "" if it has. Unlike ``Store``, it moves and creates nothing.
+    """Why this file cannot be used as a host's state; "" if it can. Unlike ``Store``, it changes nothing.
 
     Raises sqlite3.Error if that is unknown, for example because the disk is full.
     """
@@ -344,7 +364,7 @@ def _lock_directory(directory: Path) -> int:
             " another --state-dir",
             409,
         ) from None
-    with contextlib.suppress(OSError):  # the disk is full; only a message needs this
+    with contextlib.suppress(OSError):  # the disk may be full, and only the message above needs the PID
         os.pwrite(lock, f"{os.getpid():<{_PID_DIGITS}}\n".encode(), 0)
     return lock
 
@@ -367,6 +387,7 @@ def _connect(path: Path, exclusive: bool = False) -> sqlite3.Connection:
 
 
 def _prepare(connection: sqlite3.Connection, path: Path) -> None:
+    """Check an existing database, set its options, and create the table if it is missing."""
     if _pragma(connection, "schema_version") == 0:  # a new file
         connection.execute(f"PRAGMA application_id = {_APPLICATION_ID}")
     else:

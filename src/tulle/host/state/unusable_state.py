@@ -15,10 +15,11 @@ from tulle.host.system.paths import path_exists
 
 
 def refuse_unusable_state(state_dir: str, has_bridge: bool) -> None:
-    """Raise NoCredentials if the state file is unusable, unless it is this machine's own.
+    """Raise NoCredentials if the state file is unusable, unless this machine has already run with that state.
 
-    A host whose own file was damaged must still start, because its containers depend on the daemon. It is
-    recognized by its bridge, or by its host key together with the record of its encryption.
+    A host whose own file was damaged must still start, because its containers depend on the daemon. Such a
+    host is recognized by its bridge, or by its host key file together with the mark of an encrypted cluster
+    (``safeguards``).
     """
     file = Path(state_dir, STATE_FILE)
     is_encrypted_host = safeguards.is_encrypted(state_dir) and path_exists(Path(state_dir, HOST_KEY_FILE))
@@ -28,7 +29,9 @@ def refuse_unusable_state(state_dir: str, has_bridge: bool) -> None:
         reason = why_unusable(file)
     except sqlite3.Error as error:
         if file.stat().st_size:
-            return  # the disk is full or fails: ``Store`` then only opens a file that it can read
+            # The disk is full or failing. It is safe to go on: on such a disk, ``Store`` opens only a file
+            # that it can read.
+            return
         reason = str(error)
     if reason:
         raise NoCredentials(
