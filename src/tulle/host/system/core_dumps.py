@@ -8,8 +8,11 @@ log = logging.getLogger(__name__)
 
 
 def forbid_core_dumps() -> None:
-    """The kernel ignores the size limit if it pipes dumps to a process such as apport (``do_coredump`` in
-    Linux 6.12's fs/coredump.c), hence the filter."""
+    """Limit core dumps to size 0, and also exclude all memory from them with ``coredump_filter``.
+
+    The limit alone is not enough: the kernel ignores it if it pipes dumps to a process such as apport
+    (``do_coredump`` in Linux 6.12's fs/coredump.c).
+    """
     resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
     try:
         Path("/proc/self/coredump_filter").write_text("0")

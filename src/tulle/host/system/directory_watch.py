@@ -12,7 +12,7 @@ _HEADER = struct.Struct("iIII")  # struct inotify_event: watch, mask, cookie, an
 
 
 class DirectoryWatch:
-    """``descriptor`` is readable while there are ``changes``. Raises OSError."""
+    """Watches one directory. Call ``changes`` when ``descriptor`` becomes readable. Raises OSError."""
 
     def __init__(self, directory: Path) -> None:
         self.descriptor = call_libc("inotify_init1", os.O_NONBLOCK | os.O_CLOEXEC)

@@ -1,6 +1,7 @@
 """File leases (see fcntl(2)), which make another process wait when it opens a file.
 
-A lease changes no file, and ends when its descriptor is closed, at the latest with this process.
+The Docker plugin uses them to delay Docker at a certain step. A lease does not change the file. It ends when
+its descriptor is closed, at the latest when this process exits.
 """
 
 import fcntl
@@ -9,12 +10,17 @@ import signal
 from pathlib import Path
 
 SIGNAL = signal.SIGURG
-"""Reports that a process has begun to wait. It is ignored by default, whereas SIGIO would be fatal."""
+"""The signal that this process gets when another begins to wait for a lease. SIGURG is ignored without a
+handler, whereas the default, SIGIO, would be fatal.
+"""
 _MODE = 0o644
 
 
 def lease(path: Path, flags: int = 0) -> int:
-    """The descriptor that holds the lease. Raises OSError: BlockingIOError if the file is open elsewhere."""
+    """Take a lease on a file, and return the descriptor that holds it. ``flags`` are added for ``os.open``.
+
+    Raises OSError, in particular BlockingIOError if the file is open elsewhere.
+    """
     descriptor = os.open(path, os.O_RDONLY | os.O_NONBLOCK | flags, _MODE)
     try:
         if flags & os.O_CREAT and not os.fstat(descriptor).st_size:

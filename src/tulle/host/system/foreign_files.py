@@ -1,4 +1,4 @@
-"""Reads files that users or containers provide, which may be huge, or no regular files."""
+"""Safely reads files that users or containers provide, which may be huge, or not regular files."""
 
 import os
 import stat
@@ -8,18 +8,18 @@ MAX_FILE_SIZE = 1 << 16
 
 
 def read_text(path: Path | str, flags: int = 0, limit: int = MAX_FILE_SIZE) -> str:
-    """Up to ``limit`` bytes of a file that can be anything. Raises OSError if it cannot be read.
+    """Read up to ``limit`` bytes of a file. Never waits, even for a named pipe. Raises OSError.
 
-    Never waits, for example for a named pipe. ``flags`` are further ones for ``os.open``.
-    With ``O_NOFOLLOW``, the file belongs to a container, and a special file counts as empty: it could be a
-    device of this host.
+    ``flags`` are added for ``os.open``. Pass ``O_NOFOLLOW`` for a file that a container controls. A symbolic
+    link then raises ELOOP, and a device or pipe counts as empty, because it could be a device of this host.
     """
+    # O_PATH only pins the file, so that its type can be checked before it is really opened, through /proc.
     handle = os.open(path, os.O_PATH | flags)
     try:
         kind = stat.S_IFMT(os.fstat(handle).st_mode)
         if flags & os.O_NOFOLLOW and kind in (stat.S_IFCHR, stat.S_IFBLK, stat.S_IFIFO):
             return ""
-        with open(f"/proc/self/fd/{handle}", "rb", opener=_open_nonblocking) as file:  # ELOOP for a link
+        with open(f"/proc/self/fd/{handle}", "rb", opener=_open_nonblocking) as file:
             return (file.read(limit) or b"").decode(errors="replace")
     finally:
         os.close(handle)

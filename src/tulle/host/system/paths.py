@@ -1,4 +1,4 @@
-"""Tells whether a file exists, without taking an error for its absence."""
+"""Tells whether a file exists, without mistaking an error for its absence."""
 
 import errno
 from pathlib import Path
@@ -7,9 +7,10 @@ _ABSENT = (errno.ENOENT, errno.ENOTDIR, errno.ELOOP)
 
 
 def path_exists(path: Path) -> bool:
-    """Raises OSError if that is unknown, for example without permission or after an I/O error.
+    """Whether a file exists. Raises OSError if that is unknown, as without permission or after an I/O error.
 
-    ``Path.exists`` returns False then, since Python 3.14 (https://github.com/python/cpython/issues/144525).
+    Since Python 3.14, ``Path.exists`` returns False in these cases
+    (https://github.com/python/cpython/issues/144525).
     """
     try:
         path.stat()

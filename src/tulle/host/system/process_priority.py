@@ -1,7 +1,7 @@
 """Gives the daemon precedence over containers when CPUs or memory are short.
 
-The traffic of all containers may go through it. Without precedence, a few busy containers delay its responses
-to other hosts, which then look for other paths.
+The traffic of all containers may go through the daemon. Without precedence, a few busy containers delay its
+responses to other hosts, which then look for other paths.
 """
 
 import logging
@@ -13,14 +13,15 @@ log = logging.getLogger(__name__)
 NICE = -5
 """With a lower value, the daemon responds sooner under load, but takes more CPU time from other processes."""
 OOM_SCORE = -500
-"""As for the Docker engine (``OOMScoreAdjust`` in moby 28's docker.service): the kernel kills containers
-first."""
+"""Makes the kernel kill containers before the daemon when memory runs out. The Docker engine has the same
+value (``OOMScoreAdjust`` in moby 28's docker.service).
+"""
 
 
 def raise_priority() -> None:
-    """For this process and its later threads, as far as it has the right to do so.
+    """Raise the priority of this process and its later threads, as far as the process is permitted to.
 
-    A higher priority from kubelet or systemd stays.
+    If kubelet or systemd has already set a higher priority, that stays.
     """
     try:
         nice = min(NICE, os.getpriority(os.PRIO_PROCESS, 0))
@@ -35,8 +36,11 @@ def raise_priority() -> None:
 
 
 def _lower(setting: str, value: int) -> None:
-    """The present value is the file's last word, as in "/autogroup-7 nice 0". Outside of an autogroup, that
-    file is empty."""
+    """Write a value to a file in /proc/self, if it is lower than the current value.
+
+    The current value is the file's last word, as in "/autogroup-7 nice 0". If the process is in no autogroup,
+    that file is empty, and nothing is written.
+    """
     file = Path("/proc/self", setting)
     if any(int(present) > value for present in file.read_text().split()[-1:]):
         file.write_text(str(value))

@@ -9,6 +9,7 @@ PROCESSES = Path("/proc")
 
 
 def processes_in(namespace: os.stat_result) -> Iterator[Path]:
+    """The /proc directories of the processes in a network namespace, given the ``stat`` of its file."""
     return (path for path in PROCESSES.iterdir() if path.name.isdecimal() and _is_in(path, namespace))
 
 
@@ -20,7 +21,7 @@ def _is_in(process: Path, namespace: os.stat_result) -> bool:
 
 
 def command_line(process: Path) -> list[str]:
-    """Raises OSError."""
+    """The arguments of the process with this /proc directory. Raises OSError."""
     return os.fsdecode((process / "cmdline").read_bytes()).split("\0")
 
 
@@ -36,22 +37,24 @@ def flag_value(arguments: Sequence[str], flag: str) -> str:
 
 
 def socket_owners(sockets: Iterable[int]) -> dict[int, str]:
-    """The name of a process with each of these sockets, by inode; "" if there is none, as for kernel sockets.
-    Blocking.
+    """For each socket inode, the name of a process that has the socket open. Blocking.
+
+    The name is "" if there is no such process, as for the kernel's own sockets.
     """
     found = dict.fromkeys(sockets, "")
     links = {f"socket:[{inode}]": inode for inode in found}
     for process in PROCESSES.glob("[0-9]*") if links else ():
         with suppress(OSError):  # it has exited
             for inode in filter(None, map(links.get, open_files(process))):
-                if not found[inode] or process.name != "1":  # systemd keeps the sockets of its services
+                # systemd (PID 1) also has the sockets of its services, so prefer any other process.
+                if not found[inode] or process.name != "1":
                     name = (process / "comm").read_text(errors="replace").strip()
                     found[inode] = name if name.isprintable() else ""
     return found
 
 
 def open_files(process: Path) -> Iterator[str]:
-    """Paths, and "socket:[INODE]" for sockets. Raises OSError."""
+    """What a process's descriptors refer to: paths, and "socket:[INODE]" for sockets. Raises OSError."""
     for descriptor in os.listdir(process / "fd"):
         with suppress(FileNotFoundError):
             yield os.readlink(f"{process}/fd/{descriptor}")

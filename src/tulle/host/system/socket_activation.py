@@ -1,8 +1,9 @@
-"""Tells whether a connection to a unix socket would make systemd start a stopped service.
+"""Tells whether a connection to a unix socket would make systemd start a stopped service, such as Docker.
 
 systemd keeps the listening socket of a socket unit open, and passes it to the service that it starts. So the
-service runs exactly while one of systemd's children has that socket too. This needs neither D-Bus nor the
-unit's name, and also notices a stopping service, which closes its socket first.
+service runs exactly while one of systemd's children has that socket too, which /proc shows. This method needs
+neither D-Bus nor the unit's name. It also notices a service that is still stopping, because a service closes
+its socket first.
 """
 
 import asyncio
@@ -24,17 +25,23 @@ _MAX_DESCRIPTORS = 256
 
 
 class SocketActivation:
-    """The state of one socket file. While its server runs, a check costs one system call."""
+    """Checks one socket file.
+
+    It remembers the running server's descriptor, so a check costs one system call until that server stops.
+    """
 
     def __init__(self, path: str) -> None:
         self._path = path
         self._server: tuple[str, str] | None = None
-        """The server's descriptor of the socket in /proc, and the target of that link."""
+        """The path of the server's descriptor in /proc/PID/fd, and the socket to which that link points."""
         self._plain_file: tuple[int, int] | None = None
-        """Inode and change time of the file, if its socket is not systemd's."""
+        """The ``file_identity`` of the socket file, once it is known that systemd does not manage it."""
 
     async def would_start_service(self) -> bool:
-        """False if that is unknown, as in a container with its own PID namespace."""
+        """Whether only systemd listens, so that a connection would start the service.
+
+        False if that is unknown, as in a container with its own PID namespace.
+        """
         if self._server is not None and _target(self._server[0]) == self._server[1]:
             return False
         return self._file_to_check() is not None and await asyncio.to_thread(self.lacks_server)
@@ -48,13 +55,14 @@ class SocketActivation:
             return False
 
     def _file_to_check(self) -> tuple[int, int] | None:
-        """The file's inode and change time; None if it is missing, or known not to be systemd's."""
+        """The ``file_identity``; None if the file is missing, or known not to be managed by systemd."""
         file = file_identity(self._path)
         return file if file != self._plain_file and os.access(_SYSTEMD_RUNS, os.F_OK) else None
 
     def _only_systemd_listens(self, file: tuple[int, int]) -> bool:
         listeners = _listeners(self._path)
-        # A server that was started by hand replaces the file, but systemd's socket still lists that path.
+        # systemd must have every listener. A server that was started by hand replaces the file with its own
+        # socket, but systemd's socket is still listed under that path too.
         if not listeners or not all(_find_descriptor(_SYSTEMD, {listener}, None) for listener in listeners):
             self._plain_file = file if listeners else None
             return False
@@ -67,7 +75,10 @@ class SocketActivation:
 
 
 def file_identity(path: str) -> tuple[int, int] | None:
-    """Changes when the file is replaced, even if its inode is reused. None if it cannot be read."""
+    """A file's inode and change time; None if it cannot be read.
+
+    This changes when the file is replaced, even if the new file reuses the inode.
+    """
     try:
         status = os.stat(path)
     except OSError:
@@ -88,12 +99,20 @@ def _listeners(path: str) -> set[str]:
 
 
 def _is_service(pid: str) -> bool:
-    """Between fork and exec, a child has all of systemd's sockets, and its name or a name in parentheses."""
+    """Whether a child of systemd has become its service.
+
+    Between fork and exec, a child still has all of systemd's sockets, and must be ignored. Its name is then
+    "systemd", or is in parentheses.
+    """
     name = (_PROCESSES / pid / "comm").read_bytes().strip()
     return name != b"systemd" and not name.startswith(b"(")
 
 
 def _find_descriptor(pid: str, targets: set[str], limit: int | None) -> tuple[str, str] | None:
+    """Search up to ``limit`` descriptors of a process for one of the sockets ``targets``.
+
+    Returns the descriptor's path in /proc and the socket; None if there is none.
+    """
     with os.scandir(_PROCESSES / pid / "fd") as descriptors:
         for descriptor in islice(descriptors, limit):
             with suppress(FileNotFoundError):  # it was closed

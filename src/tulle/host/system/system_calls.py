@@ -1,7 +1,7 @@
-"""System calls that ``os`` lacks if Python was built for an old C library, as conda-forge's is.
+"""System calls that ``os`` lacks if Python was built for an old C library, as conda-forge's Python is.
 
 For example, ``os.memfd_create`` needs a build for glibc 2.27 (https://github.com/astral-sh/uv/issues/15081).
-Every kernel that tulle supports has these calls, so they are called through ``ctypes`` then.
+Every kernel that tulle supports has these calls, so if ``os`` lacks one, it is made through ``ctypes``.
 """
 
 import os
@@ -26,7 +26,7 @@ def memfd_create(name: str) -> int:
 
 
 def call_libc(function: str, *arguments: object) -> int:
-    """Raises OSError for a negative result."""
+    """Call a function of the C library by name. Raises OSError if its result is negative."""
     import ctypes  # only here, because commands must start quickly
 
     result: int = getattr(ctypes.CDLL(None, use_errno=True), function)(*arguments)

@@ -1,7 +1,7 @@
-"""Looks up users with the host's own tools.
+"""Looks up users by running the host's own tools, instead of with Python's ``pwd``.
 
-The package bundles libraries such as OpenSSL. A name service module that needs the host's newer versions
-cannot be loaded into this process, so ``pwd`` would not find its users.
+tulle's package bundles libraries such as OpenSSL. A name service (NSS) module that needs the host's newer
+versions of them cannot be loaded into this process, so ``pwd`` would not find that module's users.
 """
 
 import subprocess
