@@ -24,7 +24,7 @@ from tulle.host.vxlan.device import DeviceNames, KernelPath, remove_device
 
 
 class AllGroups:
-    """The multicast tables, which are not used here: multicast goes to every host."""
+    """Replaces the kernel path's multicast maps. The tables have no effect: multicast goes to every host."""
 
     def __init__(self) -> None:
         self.tables = GroupTables()
@@ -78,8 +78,7 @@ class UserSpacePath:
         return change
 
     def set_resolver(self, address: IPv4Address | None) -> None:
-        """Set the DNS server's address, which every host's bridge has: ARP for it is not sent to other
-        hosts."""
+        """Set the DNS server's address. Every host's bridge has it, so ARP for it is kept on this host."""
         self._switch.resolver = address.packed if address else b""
 
     def forget_peers(self, peers: Iterable[ShortId]) -> int:
@@ -88,7 +87,7 @@ class UserSpacePath:
         return self._switch.forget(lambda _, peer: peer in gone)
 
     def move_peers(self, moved: Mapping[ShortId, ShortId]) -> None:
-        """Give the MAC addresses of each old short id the new short id."""
+        """Update the MAC addresses of peers whose short ids have changed. ``moved`` maps old to new ids."""
         self._switch.move(moved)
 
     def forget_macs(self, macs: Iterable[bytes]) -> int:
@@ -154,7 +153,7 @@ class UserSpacePath:
         return path
 
     def close(self) -> None:
-        """Remove the TAP device, because the daemon forwards all frames."""
+        """Remove the TAP device. Unlike the kernel path, nothing can forward frames without the daemon."""
         self.tap.close()
 
 

@@ -1,13 +1,16 @@
 """A learning switch in user space: forwards frames between the bridge and other hosts.
 
 It follows the same rules as the eBPF program (``host/bpf/tulle.bpf.c``) and uses its headers, so it works
-with the sleeve and with other hosts. It floods all multicast to all hosts.
+with the sleeve and with other hosts. It does no I/O: ``BridgeTap`` passes in each frame, and sends the frames
+that are returned.
 
-A frame begins with ``PREFIX`` bytes: the vnet header, for offloads, and the tap header, with the short ids of
-the destination host, the source host and the neighbour (``via``). The Ethernet frame, its *body*, follows.
+A frame here begins with ``PREFIX`` bytes of headers. The *vnet header* is for offloads. The *tap header* has
+the short ids of the destination host, the source host and the neighbour (``via``). Then comes the Ethernet
+frame, the *body*.
 
-Unicast follows ``tables.routes``. Floods follow the broadcast tree of their source host: we accept them from
-our parent in it, and copy them to our children.
+Unicast follows ``tables.routes``. All multicast, and unicast to an unknown MAC address, is flooded to all
+hosts along the broadcast tree of its source host: this host accepts it only from its parent in that tree, and
+copies it to its children.
 """
 
 import time
@@ -35,7 +38,7 @@ MAX_PAIRS = 8192
 
 _IPV4, _ARP, _IPV6 = b"\x08\x00", b"\x08\x06", b"\x86\xdd"
 _ADDRESSES = {_IPV4: (26, 30), _ARP: (28, 38)}
-"""Where the IPv4 addresses of sender and receiver are, by the type of the frame."""
+"""The offsets of the sender's and the receiver's IPv4 address in the body, by EtherType."""
 _LINK_CONTROL = b"\x01\x80\xc2\x00\x00"  # 01:80:c2:00:00:0x, such as STP, which bridges do not forward
 _ICMP6, _ROUTER_ADVERT, _REDIRECT6 = 58, 134, 137
 _ICMP, _REDIRECT4 = 1, 5
@@ -53,27 +56,34 @@ class _MacEntry(NamedTuple):
     seen: float
 
 
-class _Arrival(msgspec.Struct):  # the tap header of a frame from the sleeve
+class _Arrival(msgspec.Struct):
+    """The tap header of a frame from the sleeve."""
+
     hops_left: int
-    dst: ShortId
-    src: ShortId
-    via: ShortId
+    dst: ShortId  # the destination host
+    src: ShortId  # the source host
+    via: ShortId  # the neighbour that the frame came from
 
 
 class Switch:
+    """The MAC address table and the counters. ``from_bridge`` and ``from_wire`` decide on each frame."""
+
     def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
         self.tables = Tables()
         self.resolver = b""
-        """The DNS server's address, which every host's bridge has: ARP for it is not sent to other hosts."""
+        """The DNS server's address. Every host's bridge has it, so ARP for it is kept on this host."""
         self.counters = Counts[Counter]()
         self._clock = clock
-        self._macs: dict[bytes, _MacEntry] = {}
+        self._macs: dict[bytes, _MacEntry] = {}  # in the order of their last frames
         self._traffic: dict[ShortId, Traffic] = {}  # what local containers have exchanged with each host
         self.peer_use: dict[ShortId, PeerUse] = {}  # the hosts with traffic, and whether it was our unicast
         self._pairs: dict[bytes, PairTraffic] = {}  # the traffic by destination and source MAC address
 
     def from_bridge(self, frame: memoryview, copy: Copy) -> list[memoryview]:
-        """The frames to send to other hosts for a frame from the bridge, whose tap header is still empty."""
+        """Decide on a frame from the bridge.
+
+        Returns the frames for other hosts, with their tap headers set.
+        """
         dst, src = bytes(frame[PREFIX : PREFIX + 6]), bytes(frame[PREFIX + 6 : PREFIX + 12])
         own = self.tables.self_id
         if (reason := self._drop_reason(frame)) is not None:
@@ -91,8 +101,10 @@ class Switch:
         return self._send(frame, own, entry.peer, HOPS, None)
 
     def from_wire(self, frame: memoryview | bytes, copy: Copy) -> tuple[bool, list[memoryview]]:
-        """Whether a frame from the sleeve is for this host's bridge, and the copies to forward to other
-        hosts."""
+        """Decide on a frame from the sleeve.
+
+        Returns whether it must be written to this host's bridge, and the copies to forward to other hosts.
+        """
         _, hops_left, *ids, _ = TAP_HEADER.unpack_from(frame, _HEADER_AT)
         arrival = _Arrival(hops_left, *map(ShortId, ids))
         own, source = self.tables.self_id, bytes(frame[PREFIX + 6 : PREFIX + 12])
@@ -112,16 +124,18 @@ class Switch:
         return here and not _is_isolated(source), copies
 
     def places(self) -> dict[bytes, _MacEntry]:
+        """A copy of the MAC address table."""
         return dict(self._macs)
 
     def forget(self, chosen: Callable[[bytes, ShortId | None], bool]) -> int:
-        """Remove the chosen MAC addresses; returns their number."""
+        """Remove the MAC addresses for which ``chosen(mac, peer)`` is true; returns their number."""
         gone = [mac for mac, entry in self._macs.items() if chosen(mac, entry.peer)]
         for mac in gone:
             del self._macs[mac]
         return len(gone)
 
     def move(self, moved: Mapping[ShortId, ShortId]) -> None:
+        """Replace the old short ids in the MAC address table by the new ids."""
         for mac, entry in self._macs.items():
             if entry.peer is not None and entry.peer in moved:
                 self._macs[mac] = entry._replace(peer=moved[entry.peer])
@@ -130,7 +144,7 @@ class Switch:
         return self._traffic.get(peer, Traffic())
 
     def new_traffic(self) -> dict[Pair, PairTraffic]:
-        """What was sent between single containers since the last call."""
+        """The unicast traffic of each pair of MAC addresses since the last call."""
         found, self._pairs = self._pairs, {}
         return {Pair(macs[6:], macs[:6]): traffic for macs, traffic in found.items()}
 
@@ -155,7 +169,7 @@ class Switch:
         if not is_multicast:
             self._count_pair(frame)
             self.peer_use[arrival.src] = PeerUse.OWN_UNICAST
-        # Only floods go on: multicast, and unicast to an unknown MAC address.
+        # Only flooded frames are also copied to the children: multicast, and unicast to an unknown address.
         if tree is None or not from_parent or (not is_multicast and self._find(dst) is not None):
             return True, []
         if arrival.hops_left <= 1:
@@ -171,7 +185,10 @@ class Switch:
     def _send(
         self, frame: memoryview, src: ShortId, dst: ShortId, hops_left: int, via: ShortId | None
     ) -> list[memoryview]:
-        """Write the header of a frame to a peer, unless it would return to the neighbour that sent it."""
+        """Address a frame to the next hop towards ``dst``, and return it; an empty list if it is dropped.
+
+        ``via`` is the neighbour that sent a relayed frame. A route back to that neighbour is a loop.
+        """
         hop = self.tables.routes.get(dst)
         if hop is None or not _by_sleeve(hop):
             return self._drop(Counter.DROP_NO_ROUTE)
@@ -220,13 +237,17 @@ class Switch:
             self._pairs[macs] = PairTraffic(packets + 1, size + len(frame) - PREFIX, *addresses)
 
     def _find(self, mac: bytes) -> _MacEntry | None:
+        """The entry of a MAC address; None if it is unknown, or is local and has been silent for too long."""
         entry = self._macs.get(mac)
         silent = entry is not None and entry.peer is None and self._clock() - entry.seen >= LOCAL_MAC_TIME
         return None if silent else entry
 
     def _learn(self, mac: bytes, peer: ShortId | None) -> bool:
-        """Learn the peer of a MAC address (None: this host). Returns False, and keeps the entry, if it would
-        move between this host and another one within ``MOVE_PAUSE``."""
+        """Learn the peer of a MAC address (None: this host).
+
+        Returns False, and keeps the old entry, if the address would move between this host and another within
+        ``MOVE_PAUSE``.
+        """
         entry, now = self._macs.pop(mac, None), self._clock()
         moved = entry is not None and entry.peer != peer
         if entry is not None and moved and None in (entry.peer, peer) and now - entry.seen <= MOVE_PAUSE:

@@ -1,10 +1,12 @@
 """The TAP device of the user-space data path.
 
 Without eBPF, this device is a port of the bridge, and the daemon switches its frames. The sleeve uses it like
-the TAP device of the kernel path (``host.sleeve.tap``): frames that are read have a header with their
-destination, and frames that are written have one with their source. The bridge knows no such *tap header*, so
-it is inserted after reading and cut out before writing, which shifts the offsets in the offload (vnet)
-header.
+the TAP device of the kernel path (``host.sleeve.tap``). So the sleeve expects each frame to have a *tap
+header*, with the hosts that it is from and for.
+
+The bridge knows no such header. So it is inserted after reading, and cut out before writing. Its place is
+between the vnet (offload) header and the Ethernet frame, so the offsets in the vnet header must be shifted
+each time.
 """
 
 import asyncio
@@ -23,7 +25,7 @@ _SPACE = TAP_HEADER.size
 
 
 def shifted_vnet_header(frame: memoryview, by: int) -> bytes:
-    """The vnet header of a frame, with offsets for a frame that begins ``by`` bytes later."""
+    """A frame's vnet header, with its offsets increased by ``by``; ``NO_OFFLOAD`` if they do not fit."""
     header = read_vnet(frame)
     if header.flags & NEEDS_CHECKSUM:
         header = header._replace(checksum_start=header.checksum_start + by)
@@ -73,12 +75,14 @@ class BridgeTap(Tap):
         """Frames for other hosts, which are sent when the sleeve has finished its current batch."""
 
     def write(self, frame: bytes) -> bool:
-        """Discard a control frame, and return False: they are for the kernel's tunnels, which are not used
-        here.
+        """Discard a control frame, and return False.
+
+        Control frames are for kernel tunnels, which are not used.
         """
         return False
 
     def write_data(self, frame: bytes | memoryview) -> bool:
+        """Write a frame to the bridge, without its tap header. Returns whether the bridge accepted it."""
         view = memoryview(frame)
         try:
             os.writev(self._fd, (shifted_vnet_header(view, -_SPACE), view[PREFIX:]))
@@ -87,7 +91,10 @@ class BridgeTap(Tap):
         return True
 
     def write_all(self, frames: Sequence[bytes | memoryview]) -> list[bytes | memoryview]:
-        """Forward frames from other hosts; returns those that the bridge did not accept."""
+        """Switch frames from other hosts: write them to the bridge, or queue them for further hosts.
+
+        Returns the frames that the bridge did not accept.
+        """
         refused, was_scheduled = [], bool(self._passed_on)
         for frame in frames:
             for_us, others = self._switch.from_wire(frame, self._passing.take)
@@ -95,11 +102,13 @@ class BridgeTap(Tap):
             if for_us and not self.write_data(frame):
                 refused.append(frame)
         if self._passed_on and not was_scheduled:
-            # The sleeve calls this inside the loop's wait, which ``call_soon`` would not end.
+            # The sleeve calls this method while the event loop waits for I/O. Unlike ``call_soon``,
+            # ``call_soon_threadsafe`` wakes the loop.
             asyncio.get_running_loop().call_soon_threadsafe(self._pass_on)
         return refused
 
     def _pass_on(self) -> None:
+        """Give the queued frames for further hosts back to the sleeve."""
         frames = list(self._passed_on)
         self._passed_on.clear()
         if frames and self._take_data is not None:
@@ -107,7 +116,7 @@ class BridgeTap(Tap):
         self._passing.clear()
 
     def _read_frames(self, limit: int) -> list[memoryview]:
-        """Read frames of the bridge for other hosts, with their headers."""
+        """Read frames from the bridge, and return the frames for other hosts, with their tap headers."""
         self._outbound.clear()
         found: list[memoryview] = []
         for buffer, read in zip(self._whole, super()._read_frames(limit), strict=False):
