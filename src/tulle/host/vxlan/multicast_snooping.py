@@ -1,8 +1,10 @@
-"""Reads which multicast groups have members on this host's bridge.
+"""Reads which multicast groups have members on this host's bridge, so that other hosts can send only these.
 
-After a notification of the kernel, the complete table is read again, so lost notifications do no harm.
-Members on other hosts are ignored: those hosts announce them. So are link-local groups: every container
-joins some, and their frames go to every host anyway.
+The bridge learns the members from their IGMP and MLD reports (*snooping*). After each notification of the
+kernel, its complete table is read again, so lost notifications do no harm.
+
+Members on other hosts are ignored, because those hosts announce them. Link-local groups are ignored too:
+every container joins some, and their frames go to every host anyway.
 """
 
 import asyncio
@@ -42,8 +44,9 @@ QUERY_RESPONSE_TIME = 3.0
 """Seconds after the first query of the bridge until all members have answered."""
 
 ROOM = 2048
-"""The kernel stops snooping at 4096 groups, which a single container can cause. tulle restarts it when the
-bridge has fewer groups than this."""
+"""The kernel stops snooping at 4096 groups, which a single container can cause. tulle restarts snooping when
+the bridge has fewer groups than this.
+"""
 
 _PORT_MESSAGE = struct.Struct("=B3xI")  # ``struct br_port_msg``: family, and the bridge's index
 _ENTRY = struct.Struct("=IBBH16s2s2x")  # ``struct br_mdb_entry``
@@ -57,10 +60,10 @@ _LENGTHS = {b"\x08\x00": 4, b"\x86\xdd": 16}
 
 
 class Joined(msgspec.Struct, frozen=True):
-    """The groups with members on this host. ``everything``: the reason why it needs all groups, or ""."""
+    """The multicast groups that this host needs."""
 
-    groups: frozenset[Group] = frozenset()
-    everything: str = ""
+    groups: frozenset[Group] = frozenset()  # the groups with members on this host
+    everything: str = ""  # if not empty: why this host needs all groups, whatever ``groups`` has
 
 
 class GroupWatch:
@@ -139,7 +142,7 @@ def parse_groups(responses: Iterator[bytes], bridge: int, transport: int) -> Joi
 
 
 def concerns_groups(data: bytes) -> bool:
-    """Whether a notification is about anything but members of link-local groups."""
+    """Whether a notification needs a new reading: it is not only about members of link-local groups."""
     for _, body in messages(data):
         for kind, content in attributes(body[_PORT_MESSAGE.size :]):
             if kind != _MDB or prunable_groups(group for _, group in _entries(content)):
@@ -148,7 +151,7 @@ def concerns_groups(data: bytes) -> bool:
 
 
 def _groups_known(bridge: str) -> int:
-    """The number of memberships in the bridge's table, even while it does not use them."""
+    """The number of memberships in the bridge's table. The table is kept even while snooping is off."""
     found = _attributes_of(bridge_index(bridge), _dump())
     return sum(len(list(_entries(content))) for kind, content in found if kind == _MDB)
 

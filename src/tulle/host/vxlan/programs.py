@@ -1,7 +1,10 @@
 """Loads the eBPF programs of the data path, with the maps of the running programs.
 
-The kernel's verifier takes 0.3 s for them, and DNS queries wait for a restarting daemon. So the daemon calls
-``preload_programs`` first, and the verifier runs on another CPU while Python imports the other modules.
+The kernel's verifier takes 0.3 s for the programs, and DNS queries must wait while a daemon restarts. To
+shorten that wait, the daemon calls ``preload_programs`` very early. The verifier then runs on another CPU
+while Python imports the other modules, and ``load_programs`` takes the result.
+
+``device`` is the index of the VXLAN device.
 """
 
 import logging
@@ -23,18 +26,20 @@ log = logging.getLogger(__name__)
 
 
 class _Running(NamedTuple):
-    """The ids of the attached programs. A program keeps its maps for life, so the ids identify these too."""
+    """The ids of the attached programs. A program never changes its maps, so equal ids mean equal maps."""
 
     on_device: tuple[int, ...]
     on_veths: frozenset[int]
 
 
 class _Loaded(NamedTuple):
+    """Newly loaded programs, and the running programs whose maps they have taken over."""
+
     programs: BpfObject
     predecessors: _Running
 
 
-_preloading: list[Future[_Loaded | None]] = []
+_preloading: list[Future[_Loaded | None]] = []  # from ``preload_programs``; the result None: it has failed
 
 
 def preload_programs(device: int) -> None:
@@ -60,7 +65,8 @@ def load_programs(device: int) -> BpfObject:
     Raises BpfUnavailable and OSError.
     """
     if _preloading and (early := _preloading.pop().result()) is not None:
-        # A copied map may have missed later changes of its original.
+        # Use the preloaded programs only if the same programs still run, and if all maps are shared with
+        # them. A map that was copied instead may have missed later changes of its original.
         if early.predecessors == _running(device) and not early.programs.copied_maps:
             return early.programs
         early.programs.close()
@@ -76,16 +82,16 @@ def _load(device: int) -> _Loaded:
     ):
         programs = undo.enter_context(BpfObject())
         programs.leave_out(unusable_programs())
-        # The programs on veths survive the removal of the device.
+        # Take some maps from the programs on veths, which have them even if the device was removed.
         programs.load(on_device | {name: on_veths[name] for name in KEPT_BY_VETHS & on_veths.keys()})
         undo.pop_all()
     return _Loaded(programs, running)
 
 
 def _running(device: int) -> _Running:
-    """Veths count even if their bridge was removed."""
+    """The programs on the VXLAN device and on all host-side veths, even veths whose bridge was removed."""
     veths = [index for index, name in socket.if_nameindex() if is_container_veth(name)]
-    # Reading the egress program of one veth for each ingress program is enough.
+    # Veths with the same ingress program also have the same egress program, so read only one of each.
     veth_by_ingress_program = {veth_programs.attached(veth, Direction.INGRESS): veth for veth in veths}
     on_veths = {
         *veth_by_ingress_program,

@@ -1,10 +1,12 @@
-"""Installs the eBPF programs on host-side veths: anti-spoofing, isolation, bridge bypass.
+"""Installs the eBPF programs on host-side veths: for anti-spoofing, isolation and the bypass.
 
-Frames between containers can skip the bridge and its packet filters. The programs continue without the
-daemon. A qdisc that another tool adds to a veth stays, and frames for that veth then pass through it.
+The programs continue without the daemon. If another tool adds a qdisc to a veth, the qdisc stays, and the
+bypass is told to send that veth's frames through it (``VethEgress``).
 
-The daemon calls ``install`` before it brings a new veth up. As a fallback, and so that no check has to read
-all veths, netlink notifications keep track of them. After lost notifications, ``install_on_all`` reads all.
+The daemon calls ``install`` before it brings a new veth up. Netlink notifications also keep track of all
+veths, for two purposes. A veth that appears without the programs gets them a little later: this is the
+*fallback*. And the reconciler learns which veths other tools have changed, without reading them all. After
+lost notifications, ``install_on_all`` reads all veths.
 """
 
 import asyncio
@@ -45,8 +47,11 @@ _PORT_OPTIONS = OPEN_PORT | {PortOption.ISOLATED: 0}
 
 
 class _VethState(msgspec.Struct):
-    """What is known of a host-side veth. The last three fields are changes by other tools, and stay set until
-    an event shows the reconciler's repair."""
+    """What is known of a host-side veth.
+
+    The last three fields record changes by other tools. Each stays set until an event shows that the
+    reconciler has repaired it.
+    """
 
     name: str = ""
     is_installed: bool = False  # otherwise it waits for the fallback
@@ -56,10 +61,10 @@ class _VethState(msgspec.Struct):
 
 
 class VethPrograms:
-    """``close`` leaves the programs attached."""
+    """Keeps the programs and settings on the host-side veths of a bridge. ``close`` leaves them in place."""
 
     def __init__(self, bridge: str, programs: Mapping[Direction, int], mtu: int, egress: VethEgress) -> None:
-        """``programs`` are descriptors, which belong to this object."""
+        """``programs`` has a descriptor for each direction. This object closes them."""
         self._bridge_name = bridge
         self._bridge_index = bridge_index(bridge)
         self._mtu = mtu
@@ -92,7 +97,7 @@ class VethPrograms:
             for index, veth in veths
             if veth.has_lost_program
             for direction, program in self._programs.items()
-            if not veth_programs.in_tcx(index, direction)  # attached with tcx, it needs no tc filter
+            if not veth_programs.in_tcx(index, direction)  # a program in TCX needs no tc filter
         ]
         return [*links, *programs]
 
@@ -108,7 +113,8 @@ class VethPrograms:
 
     def install_on_all(self) -> None:
         """Install the programs on all container veths, replacing older ones. Raises KernelRefused."""
-        had_qdisc = self._egress.with_qdisc()  # first, because a notification may add one meanwhile
+        # Read this before the links. Otherwise a qdisc that is added in between would look as if it was gone.
+        had_qdisc = self._egress.with_qdisc()
         with Rtnl() as rtnl:
             links = bridge_ports(rtnl, self._bridge_index)
         veths = [link for link in links if is_container_veth(link.name)]
@@ -134,7 +140,7 @@ class VethPrograms:
     def install_on_new(self, veths: Iterable[int]) -> None:
         """Install the programs on these veths where they are missing. Removed veths are ignored.
 
-        Raises OSError after trying all veths if the kernel refuses one.
+        If the kernel refuses one veth, the others are still tried, and then OSError is raised.
         """
         refused: OSError | None = None
         for index in veths:
@@ -177,7 +183,8 @@ class VethPrograms:
             case QdiscChanged(index) if index in self._veths:
                 self._egress.add_qdisc(index)
             case FilterChanged(index, is_added) if (veth := self._veths.get(index)) and veth.is_installed:
-                # An added filter may be another tool's.
+                # Any removal may have hit tulle's programs. An addition is a repair only if both programs
+                # are there now, because the new filter may be another tool's.
                 veth.has_lost_program = not is_added or (veth.has_lost_program and not _has_programs(index))
 
     def _veth_changed(self, link: Link) -> None:
@@ -194,6 +201,7 @@ class VethPrograms:
         self._check.request()
 
     async def _install_due(self) -> None:
+        """The fallback: install the programs on the new veths, or on all if notifications were lost."""
         all_veths, self._must_read_all = self._must_read_all, False
         new = [index for index, veth in self._veths.copy().items() if not veth.is_installed]
         try:
@@ -204,7 +212,7 @@ class VethPrograms:
 
 
 def _has_programs(veth: int) -> bool:
-    """False if that is unknown, for example because the veth was just removed."""
+    """Whether a veth has both programs. False if that is unknown, for example because it was just removed."""
     try:
         return all(veth_programs.attached(veth, direction) is not None for direction in Direction)
     except OSError:

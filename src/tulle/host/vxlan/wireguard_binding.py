@@ -1,9 +1,9 @@
-"""Makes encrypted hosts' VXLAN packets go straight to the WireGuard device instead of being routed there, so
-that no route can send them out unencrypted.
+"""Sends the VXLAN packets for encrypted hosts straight to the WireGuard device. They are not routed there, so
+that no wrong or missing route can send them out unencrypted.
 
-Such a tunnel is *bound*: its packets get a multicast destination, which Linux sends through the device that
-has their source address. An eBPF program on the WireGuard device restores the real destination
-(``host/bpf/wireguard.h``).
+Such a tunnel is *bound*: eBPF gives its packets a multicast destination. Linux sends a multicast packet
+through the device that has its source address, which is the WireGuard device. An eBPF program on that device
+restores the real destination (``host/bpf/wireguard.h``).
 """
 
 import os
@@ -21,22 +21,27 @@ _BOUND_SOURCE = Layout("bound_source", number("I", int), number("I", int))
 
 
 class WireguardBinding:
-    """``address``: this host's address on the device; None: tunnels are routed. ``undo`` closes this."""
+    """Attaches that program, and tells the other programs the source address of bound tunnels."""
 
     def __init__(
         self, programs: BpfObject, bridge: str, address: IPv4Address | None, undo: ExitStack
     ) -> None:
-        """Blocking. Raises OSError."""
+        """``address``: this host's address on the WireGuard device; None: tunnels are routed instead of
+        bound.
+
+        The callbacks that close this object are added to ``undo``. Blocking. Raises OSError.
+        """
         self.address, self._device = address, device_name(bridge)
         self._program = os.dup(programs.program("to_wireguard"))
         undo.callback(os.close, self._program)
-        for wanted in self.describe():  # first, or WireGuard would drop the bound packets
+        # Attach the program before tunnels are bound: without it, WireGuard would drop their packets.
+        for wanted in self.describe():
             attach(wanted.link, wanted.direction, wanted.program)
         source = programs.map(_BOUND_SOURCE)
         undo.callback(source.close)
         source.set(0, int(address or 0))
 
     def describe(self) -> list[TcProgram]:
-        """The desired state, which follows a device that was created again."""
+        """The desired program. The device is looked up each time, because it may have been recreated."""
         index = None if self.address is None else interfaces.index_of(self._device)
         return [] if index is None else [TcProgram(index, Direction.EGRESS, self._program)]
