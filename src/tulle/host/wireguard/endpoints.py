@@ -1,11 +1,14 @@
-"""Moves a WireGuard peer back to its working UDP endpoint after WireGuard has roamed to a wrong one. The
-right endpoint is the one at which the peer replies to the sleeve, which uses the same port.
-``datapath.wireguard`` compares the two, and orders the corrections.
+"""Moves a WireGuard peer back to its working UDP endpoint after WireGuard has roamed to a wrong one.
 
-WireGuard replies to the source of the last packet (``wg_packet_consume_data_done`` in Linux 6.12's
-drivers/net/wireguard/receive.c). Under load, packets are always under way on the old path, and the first of
-them undoes a new endpoint. So for a moment, nftables gives these packets the addresses of the new path.
-Meanwhile, the peer roams there too. The rules expire without the daemon.
+The right endpoint is where the peer replies to the sleeve, which uses the same port. This module reads the
+kernel's endpoints. ``datapath.wireguard`` compares them with the sleeve's, and orders corrections
+(``CorrectEndpoint``), which this module carries out.
+
+Just setting the endpoint is not enough, because WireGuard always replies to the source of the last packet
+(``wg_packet_consume_data_done`` in Linux 6.12's drivers/net/wireguard/receive.c). Under load, packets are
+always in flight on the old path, and the first to arrive would undo the correction. So for ``HOLD`` seconds,
+nftables rules rewrite these packets as if they had come over the new path. In that time, the peer roams to
+the new path too. The rules expire even without the daemon.
 """
 
 import asyncio
@@ -38,11 +41,14 @@ intervals correct a wrong endpoint sooner, but each reading costs CPU time for e
 _DEBOUNCE = 0.2
 """Seconds to wait for further requests: a longer wait saves readings, but delays a correction."""
 _CHAIN = nft.Chain("arriving", "input", "filter", 312)
-"""After the chains that give WireGuard's messages its own port, such as priority 311 in ``relay``."""
+"""Runs after the chains that move WireGuard's messages to the device's port, such as ``relay``'s at 311."""
 
 
 class EndpointReconciler:
-    """Carries out corrections (*orders*), and gives ``report`` the kernel's endpoints, by public key."""
+    """Carries out corrections (*orders*), and periodically reads the kernel's endpoints.
+
+    ``report`` gets each reading: the endpoint of each peer, by public key. The owner must run ``check``.
+    """
 
     def __init__(
         self, own_tables: OwnTables, device: Wireguard, report: Callable[[Mapping[bytes, UdpAddress]], None]
@@ -54,6 +60,7 @@ class EndpointReconciler:
         self.check = Check("the endpoints of WireGuard", self._reconcile, IDLE_INTERVAL, debounce=_DEBOUNCE)
 
     def traffic_seen(self) -> None:
+        """Note that containers have traffic, which requests a reading at most every ``BUSY_INTERVAL``."""
         if (now := time.monotonic()) >= self._next_reading:
             self._next_reading = now + BUSY_INTERVAL
             self.check.request()
@@ -78,8 +85,10 @@ class EndpointReconciler:
 
 
 def _routable(orders: Iterable[CorrectEndpoint]) -> list[CorrectEndpoint]:
-    """The orders with their ``local_ip`` filled in from the routing table, without those that have no route.
-    A route can vanish after the sleeve has confirmed the endpoint.
+    """The orders, each with its ``local_ip`` filled in from the routing table if it has none.
+
+    If there is no route for that, the order is left out. A route can vanish after the sleeve has confirmed
+    the endpoint.
     """
     routable = []
     for order in orders:
@@ -91,10 +100,10 @@ def _routable(orders: Iterable[CorrectEndpoint]) -> list[CorrectEndpoint]:
 
 
 def _rules(order: CorrectEndpoint) -> list[nft.Rule]:
-    """The rules that make packets on the old path look as if they came over the new one.
+    """The rules that make packets on the old path look as if they came over the new path.
 
-    No rule can change a packet's IP version or interface. Such packets are dropped, and one round trip is
-    lost.
+    No rule can change a packet's IP version or interface. If the two paths may differ in that, the old path's
+    packets are dropped instead, which loses one round trip of traffic.
     """
     roamed, wanted = order.roamed, order.wanted
     family = "ip6" if is_ipv6(roamed.ip) else "ip"

@@ -1,11 +1,12 @@
-"""Keeps the queueing discipline ``fq``, which is usual with BBR, from dropping the WireGuard packets that
-this host relays for other hosts with the nftables statement ``dup``.
+"""Keeps the qdisc ``fq``, which is usual with BBR, from dropping the WireGuard packets that this host relays.
 
-While any process wants receive timestamps, as chrony does, the copy that ``dup`` sends keeps its time of
-arrival (``nf_dup_ipv4`` in Linux 6.1 and 6.12). ``fq`` takes that for a departure time decades ahead, and
-drops the packet (``fq_packet_beyond_horizon`` in net/sched/sch_fq.c). So on a relay, each interface with
-``fq`` has an eBPF program that clears such times. It stays when the daemon stops. All functions block, and
-raise OSError.
+A kernel relay sends a copy of each packet, with the nftables statement ``dup``. While any process wants
+receive timestamps, as chrony does, that copy keeps the packet's time of arrival (``nf_dup_ipv4`` in Linux 6.1
+and 6.12). ``fq`` mistakes it for a departure time decades ahead, and drops the packet
+(``fq_packet_beyond_horizon`` in net/sched/sch_fq.c).
+
+So on a relay, each interface with ``fq`` gets an eBPF program that clears such times. The program stays when
+the daemon stops. All functions block, and raise OSError.
 """
 
 import errno
@@ -42,15 +43,17 @@ def prepare(link: int) -> None:
         try:
             hook_order.attach_first(link, Direction.EGRESS, programs.program(_PROGRAM))
         except OSError as error:
-            if error.errno != errno.EINVAL:
+            if error.errno != errno.EINVAL:  # EINVAL: the kernel has no TCX
                 raise
-            if link in _links_with(_INGRESS):  # the filter would be attached to the wrong direction
+            # The qdisc ``ingress`` has no egress hook, so the filter would get the wrong direction.
+            if link in _links_with(_INGRESS):
                 remedy = "replace the qdisc ingress by clsact, or fq by fq_codel"
                 raise OSError(errno.EEXIST, remedy) from error
             filters.attach(link, Direction.EGRESS, programs.program(_PROGRAM), _HANDLE)
 
 
 def remove_programs() -> None:
+    """Detach the program from all interfaces."""
     try:
         for link in (index for index, name in socket.if_nameindex() if not is_container_veth(name)):
             for program_id in _in_tcx(link):

@@ -34,19 +34,14 @@ _PEERS_PER_MESSAGE = 100
 
 @dataclass(frozen=True, slots=True)
 class Peer:
-    """A peer in the kernel. ``address`` is its only allowed IPv4 address; "" if it has others.
+    """A peer of a WireGuard device: another host or a VPN client."""
 
-    ``has_ipv6``: the IPv6 address that is derived from ``address`` is allowed too.
-    ``endpoint``: IP address and UDP port, None if unknown. ``handshake``: the time of the last one, only to
-    see whether it changes. ``received``: bytes.
-    """
-
-    key: bytes
-    address: str
-    endpoint: tuple[str, int] | None
-    handshake: int = field(default=0, compare=False)
-    received: int = field(default=0, compare=False)
-    has_ipv6: bool = False
+    key: bytes  # its public key
+    address: str  # its only allowed IPv4 address; "" if its allowed addresses have another form
+    endpoint: tuple[str, int] | None  # IP address and UDP port; None if unknown
+    handshake: int = field(default=0, compare=False)  # an opaque value that changes with each handshake
+    received: int = field(default=0, compare=False)  # bytes
+    has_ipv6: bool = False  # whether the IPv6 address that is derived from ``address`` is allowed too
 
     @property
     def is_client(self) -> bool:
@@ -95,8 +90,10 @@ class WireguardSocket(NetlinkSocket):
         self._set(name, body)
 
     def change_peers(self, name: str, wanted: Sequence[Peer], unwanted: Iterable[bytes]) -> None:
-        """Add or change peers, and remove those with ``unwanted`` keys. An ``endpoint`` of None is not
-        changed."""
+        """Remove the peers with ``unwanted`` keys, and then add or change the ``wanted`` peers.
+
+        If a peer's ``endpoint`` is None, the kernel keeps the endpoint that it has.
+        """
         entries = [
             attribute(_PEER_KEY, key) + attribute(_PEER_FLAGS, _REMOVE_PEER.to_bytes(4, "little"))
             for key in unwanted
@@ -104,7 +101,10 @@ class WireguardSocket(NetlinkSocket):
         self._set_peers(name, [*entries, *map(_encode_peer, wanted)])
 
     def announce(self, name: str, hosts: Iterable[Peer]) -> None:
-        """Set these peers, and make the kernel send each a packet, by turning its keepalives off and on."""
+        """Set these peers, and make the kernel send each a packet.
+
+        Turning its keepalives off and on does that.
+        """
         entries = []
         for peer in hosts:
             entries += [
@@ -158,7 +158,10 @@ def _encode_peer(peer: Peer) -> bytes:
 
 
 def _parse_device(messages: Iterable[Iterable[tuple[int, bytes]]]) -> Device:
-    """A peer that does not fit into one message continues in the next, with its other allowed addresses."""
+    """Decode the messages of a device's dump.
+
+    A peer that does not fit into one message continues in the next, with the rest of its allowed addresses.
+    """
     private, port = bytes(32), 0
     peers: dict[bytes, dict[int, bytes]] = {}
     for message in map(dict, messages):

@@ -1,26 +1,31 @@
-"""Writes the nftables tables that let two hosts without a direct path exchange WireGuard messages through a
-third host, the relay, entirely in the kernel. The two hosts are the *ends*, and the relay's *clients*.
+"""Writes the nftables tables of a kernel relay. With them, two hosts without a direct path exchange WireGuard
+messages through a third host, entirely in the kernel. The two hosts are the *ends*, and the relay calls them
+its *clients*. A host can be an end and a relay at the same time.
 
-The relay numbers its clients with *slots*. Bytes 2 and 3 of a WireGuard message, which are otherwise zero,
-carry the slots of sender and receiver. WireGuard needs a distinct endpoint for each peer, so an end addresses
-each relayed peer at an *alias port* of the relay's address, which never appears on the wire. From A to B:
+The relay gives each client a number, its *slot*. Bytes 2 and 3 of a WireGuard message, which are otherwise
+zero, carry the slots of sender and receiver. WireGuard needs a distinct endpoint for each peer. So an end
+addresses each relayed peer at an *alias port* of the relay's address, which never appears on the wire. A
+message from A to B takes these steps:
 
-1. A's WireGuard sends to B's alias port. A rule writes both slots, and sets the relay's real port.
+1. A's WireGuard sends to B's alias port. A rule on A writes both slots, and sets the relay's real port.
 2. The relay checks A's address, adds ``FORWARDED`` to A's slot, and sends the message to the client in B's
-   slot. That mark tells B that the message is for it, even if B is also a relay.
+   slot. ``FORWARDED`` tells B that the message is for B itself, even if B is also a relay.
 3. A rule on B clears the slots, and passes the message to WireGuard as coming from A's alias port.
 
-The ends do this before all other packet filters when sending, and after them when receiving. The relay
+The ends' rules run before all other packet filters when sending, and after them when receiving. The relay
 receives a message like any other for the mesh port, and sends a copy (``dup``) as its own packet. So it needs
 no IP forwarding, and firewalls and NAT routers see only the mesh's connections.
 
-Of datagrams that GRO has merged, a rule changes only the first, and interfaces with ``rx-gro-list`` or
-``rx-udp-gro-forwarding`` merge whatever the socket wants (``udp_gro_receive`` in Linux 6.12's
-net/ipv4/udp_offload.c). But GRO does not merge datagrams with different TTLs (``inet_gro_flush``), so ends
-and relay alternate them.
+Two kernel features need a workaround:
 
-The qdisc ``fq`` would drop the copies, so a relay also attaches an eBPF program to each interface that has it
-(``fair_queue``). The comments of the rules hold the entries, from which the next daemon reads them.
+- GRO merges received datagrams, and a rule then changes only the first of them. So GRO is turned off for the
+  mesh's socket. But interfaces with ``rx-gro-list`` or ``rx-udp-gro-forwarding`` merge regardless
+  (``udp_gro_receive`` in Linux 6.12's net/ipv4/udp_offload.c). GRO never merges datagrams with different TTLs
+  (``inet_gro_flush``), so ends and relay alternate between two TTLs.
+- The qdisc ``fq`` would drop the relay's copies; see ``fair_queue``.
+
+Each ``RelayedPath`` and ``RelayClient`` is also written as a rule's comment, from which the next daemon reads
+it.
 """
 
 import asyncio
@@ -58,16 +63,19 @@ _BOTH_SLOTS, _SENDER_SLOT, _RECEIVER_SLOT = datagram_bytes(2, 2), datagram_bytes
 _SOURCE_PORT, _DESTINATION_PORT = field("udp", "sport"), field("udp", "dport")
 _LABELS: dict[type, str] = {RelayedPath: "path", RelayClient: "client"}
 _TTLS = 96, 97
-"""Neither is a usual default, which the direct messages between the same two ports have."""
+"""The two alternating TTLs. Neither is a usual default, so GRO also cannot merge a relayed message with a
+direct message between the same two ports.
+"""
 REJECTION_LIFETIME = 600.0
-"""Seconds for which a rejection is reported. Hosts that need the relay try it again within this time."""
+"""Seconds for which ``status`` reports that the kernel has rejected the rules. Hosts that still need the
+relay try it again within this time.
+"""
 
 
 class RelayRules:
-    """A ``reconciler.Part``.
+    """Keeps the nftables tables equal to a ``RelayTables``. It is a ``Part`` of the reconciler.
 
-    ``set_gro`` switches GRO for the mesh port: of merged datagrams, a rule would see and change only the
-    first.
+    ``set_gro`` turns GRO on or off for the mesh's socket.
     """
 
     def __init__(self, own_tables: OwnTables, mesh_port: int, set_gro: Callable[[bool], None]) -> None:
@@ -83,14 +91,19 @@ class RelayRules:
         self.use(self.tables)
 
     def use(self, tables: RelayTables) -> None:
-        """Blocks, because the rules must change before WireGuard's endpoints do."""
+        """Write the rules for these tables.
+
+        It blocks, because they must change before WireGuard's endpoints.
+        """
         self.tables = tables
-        self._set_gro(tables == RelayTables())  # only while nothing is relayed
+        self._set_gro(tables == RelayTables())  # GRO is on only while nothing is relayed
         self._try_write()
 
     def problems(self) -> list[Problem]:
-        """A kernel without ``dup`` is only a problem on a host that others need as their relay. Without a
-        relay in the kernel, their frames take the sleeve.
+        """Report if the kernel has recently rejected the rules, for example because it lacks ``dup``.
+
+        Only a host that takes part in a kernel relay has such rules. Without a kernel relay, the frames take
+        the sleeve.
         """
         if not self._rejection or time.monotonic() >= self._rejected_at + REJECTION_LIFETIME:
             return []
@@ -114,6 +127,10 @@ class RelayRules:
         return changed + await self._queue_differences(complete)
 
     async def _queue_differences(self, complete: bool) -> list[Difference]:
+        """On a relay: the interfaces with ``fq`` that lack the program of ``fair_queue``.
+
+        If this host has just stopped being a relay, the programs are removed.
+        """
         is_relay = bool(self.tables.clients)
         role_changed, self._was_relay = is_relay != self._was_relay, is_relay
         if role_changed and not is_relay:
@@ -151,6 +168,12 @@ class RelayRules:
 
 
 def _rules(tables: RelayTables, family: str, mesh_port: int) -> list[nft.Rule]:
+    """All rules of one IP family.
+
+    The base chain ``leaving`` has step 1. ``arriving`` sends WireGuard's messages to ``senders``, which
+    checks their source, and has step 3. On a relay, ``senders`` continues with ``receivers``, which sends the
+    copy.
+    """
     paths = _of_family(tables.paths, family)
     to_alias = match(_DESTINATION_PORT, {"range": [ALIAS_PORTS[0], ALIAS_PORTS[-1]]})
     rules: list[nft.Rule] = [
@@ -164,12 +187,14 @@ def _rules(tables: RelayTables, family: str, mesh_port: int) -> list[nft.Rule]:
     if not rules:
         return []
     rules.append(("arriving", "other traffic", [match(field("th", "dport"), mesh_port, "!="), ACCEPT]))
-    # Matches each kind of WireGuard message. Only one reserved byte is still zero; the others are the slots.
+    # One rule for each kind of WireGuard message. Of its three reserved bytes, only the first is still zero.
     for name, form in message_forms(reserved=1).items():
         conditions = [match(_DESTINATION_PORT, mesh_port), *form]
         rules.append(("arriving", f"relayed {name}", [*conditions, jump("senders")]))
     not_from_wireguard = match(field("th", "sport"), mesh_port + PORT_OFFSET, "!=")
-    return [("leaving", "other traffic", [not_from_wireguard, ACCEPT]), *rules] if tables.paths else rules
+    if tables.paths:  # only an end has rules in ``leaving``, which other traffic should skip
+        rules.insert(0, ("leaving", "other traffic", [not_from_wireguard, ACCEPT]))
+    return rules
 
 
 def _path_rules(path: RelayedPath, family: str, wireguard_port: int) -> Iterator[nft.Rule]:
@@ -204,6 +229,7 @@ def _client_rules(client: RelayClient, family: str, mesh_port: int) -> Iterator[
 
 
 def _alternate_ttl(family: str) -> list[Expression]:
+    """The end of a rule that sets the first TTL, and for every other packet the second TTL instead."""
     ttl = field(family, "ttl" if family == "ip" else "hoplimit")
     every_other = match({"numgen": {"mode": "inc", "mod": 2}}, 0)
     return [put(ttl, _TTLS[0]), every_other, put(ttl, _TTLS[1])]
@@ -218,6 +244,7 @@ def _comment(entry: RelayedPath | RelayClient) -> str:
 
 
 def _parse[Entry: (RelayedPath, RelayClient)](comments: Iterable[str], kind: type[Entry]) -> frozenset[Entry]:
+    """The entries of this kind in the rules' comments; the inverse of ``_comment``."""
     rows = [words[1:] for words in map(str.split, comments) if words[:1] == [_LABELS[kind]]]
     try:
         return frozenset(msgspec.convert(row, kind, strict=False) for row in rows)

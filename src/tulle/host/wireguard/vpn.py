@@ -1,7 +1,7 @@
 """Connects VPN clients to their networks, through the WireGuard device that the hosts use among themselves.
 
-So clients need no further port, and the key of each gateway is already signed and revoked with its host.
-Peers, routes and rules stay when the daemon stops.
+Sharing that device has two advantages: clients need no further port, and the key of each VPN endpoint is
+already signed and revoked together with its host. Peers, routes and rules stay when the daemon stops.
 """
 
 import asyncio
@@ -39,7 +39,10 @@ class Tunnel(NamedTuple):
 
 
 class ClientTunnels:
-    """A ``reconciler.Part`` for the VPN clients whose VPN endpoint this host is."""
+    """Keeps the WireGuard peers, routes and firewall rules of the VPN clients that connect to this host.
+
+    It is also a ``Part`` of the reconciler.
+    """
 
     def __init__(self, firewall: Firewall, bridge: str) -> None:
         self.dns: tuple[str, int] | None = None
@@ -88,8 +91,10 @@ class ClientTunnels:
         await asyncio.to_thread(restore, self._describe(tunnels))
 
     def _describe(self, tunnels: Sequence[Tunnel]) -> list[KernelObject]:
-        """The peers, and a route to each client in two tables: ``RESOLVER_TABLE`` routes marked packets and
-        DNS answers, and the kernel's checks of addresses use the main table.
+        """The desired kernel objects: the peers, the routes to each client, and forwarding.
+
+        Each route is in two tables. ``RESOLVER_TABLE`` routes marked packets and DNS answers, and the
+        kernel's checks of addresses use the main table.
         """
         if interfaces.index_of(self._device) is None:
             return []
@@ -117,7 +122,7 @@ def _client_peers(device: str) -> dict[bytes, Peer]:
 
 @dataclass(frozen=True, slots=True)
 class _Peers:
-    """Exactly these clients, with their addresses by key: a ``KernelObject``."""
+    """A ``KernelObject``: the device has exactly these VPN clients. ``addresses`` is by public key."""
 
     device: str
     addresses: Mapping[bytes, str]
@@ -137,7 +142,7 @@ class _Peers:
 
 @dataclass(frozen=True, slots=True)
 class _Routes:
-    """Routes to exactly these clients in a table: a ``KernelObject``."""
+    """A ``KernelObject``: the table has routes to exactly these VPN clients, for one IP ``version``."""
 
     device: str
     version: int
