@@ -1,7 +1,9 @@
-"""Tests which kernel features this machine has, by using them.
+"""Tests which kernel features this machine has, by using each of them in a temporary network namespace.
 
-The kernel's version and configuration are not enough: modules or capabilities may be missing. Run as a
-module, it prints the ``notes``.
+The kernel's version and configuration are not enough: modules or capabilities may be missing. The daemon
+calls ``require`` when it starts. Setup commands print the ``notes``, as does ``python -m`` with this module.
+
+The *kernel data path* is forwarding by eBPF and VXLAN. Without it, the daemon forwards all frames itself.
 """
 
 import asyncio
@@ -45,8 +47,8 @@ from tulle.host.wireguard import device as wireguard
 class MissingFeature(msgspec.Struct, frozen=True):
     """A feature that this machine lacks, and what to do about it.
 
-    ``cost``: what is lost without it; "" if the daemon cannot run. ``error``: why using the feature
-    failed, if the reason is not that it is absent.
+    ``cost``: what the daemon loses without the feature; "" if the daemon cannot run without it. ``error``:
+    why the test failed; "" if the feature is simply absent.
     """
 
     name: str
@@ -64,10 +66,12 @@ class MissingFeature(msgspec.Struct, frozen=True):
 
 
 async def missing(is_first_start: bool = False) -> list[MissingFeature]:
-    """What the daemon or the kernel data path needs, and this machine lacks.
+    """The features that the daemon or the kernel data path needs, and that this machine lacks.
 
-    Without libbpf or a kernel module, a host would have no isolation and no policy for lack of one package.
-    So a first start needs them, unless the kernel refuses eBPF anyway. A host that has state always starts.
+    The kernel data path is normally optional. But a new host should not go without isolation and policy only
+    because a package or a kernel module is not installed. So at a first start, every missing feature is
+    reported as ``needed``, unless the kernel refuses eBPF anyway. A host that already has state may start
+    without the kernel data path.
     """
     found = await run_in_new_thread(_missing)
     if is_first_start and all(feature.name != _EBPF.name for feature in found):
@@ -76,7 +80,7 @@ async def missing(is_first_start: bool = False) -> list[MissingFeature]:
 
 
 async def require(is_first_start: bool = False) -> list[MissingFeature]:
-    """Raise UserError if a needed feature is missing. Returns the other missing ones."""
+    """Raise UserError if a needed feature is missing. Otherwise return the missing optional features."""
     found = await missing(is_first_start)
     needed = [str(missing_feature) for missing_feature in found if missing_feature.needed]
     if needed:
@@ -85,22 +89,22 @@ async def require(is_first_start: bool = False) -> list[MissingFeature]:
 
 
 async def notes() -> list[str]:
-    """One line for each missing feature without which the daemon still runs: the remedy, and the cost.
+    """One line for each missing optional feature, with the remedy and the cost.
 
-    Empty if a new host's daemon cannot run at all, which ``require`` explains.
+    Empty if a new host's daemon cannot run at all, because ``require`` reports that case.
     """
     found = await missing(is_first_start=True)
     if any(feature.needed for feature in found):
         return []
     found = found or await run_in_new_thread(_refused_programs)
-    has_kernel_path = not found  # everything found so far costs the kernel data path
+    has_kernel_path = not found  # the kernel data path needs every feature that was tested so far
     optional = (*_WITH_KERNEL_PATH, *_OPTIONAL) if has_kernel_path else _OPTIONAL
     found += await run_in_new_thread(lambda: _probe(optional))
     return [f"note: {feature}. Without it, {feature.cost}" for feature in found]
 
 
 class _Probe(NamedTuple):
-    """``attempt`` raises OSError if the feature cannot be used."""
+    """The test of one feature. ``attempt`` raises OSError if ``feature`` cannot be used."""
 
     feature: MissingFeature
     attempt: Callable[[], None]
@@ -108,7 +112,9 @@ class _Probe(NamedTuple):
 
 def _missing() -> list[MissingFeature]:
     found = _probe(_BASIC)
-    return found if any(feature.needed for feature in found) else found + _probe(_NFT_MODULES)
+    if any(feature.needed for feature in found):
+        return found
+    return found + _probe(_NFT_MODULES)
 
 
 def _probe(probes: Sequence[_Probe]) -> list[MissingFeature]:
@@ -158,7 +164,7 @@ def _in_fips_mode() -> bool:
 
 
 def _refused_programs() -> list[MissingFeature]:
-    """Load tulle's eBPF programs, without attaching them."""
+    """Load tulle's eBPF programs, without attaching them. Reports eBPF as missing if that fails."""
     try:
         with BpfObject() as programs:
             programs.leave_out(fast_path.unusable_programs())
@@ -171,6 +177,8 @@ def _refused_programs() -> list[MissingFeature]:
 
 
 def _link(kind: str, *flags: VxlanOption) -> Callable[[], None]:
+    """A test that creates an interface of this kind."""
+
     def attempt() -> None:
         with Rtnl() as rtnl:
             rtnl.send([netlink.create_link(kind, dict.fromkeys(flags, 1), name=f"probe-{kind}")])
@@ -191,6 +199,7 @@ def _nft() -> None:
 
 
 def _nft_rule(*expressions: Expression, hook: str = "prerouting") -> Callable[[], None]:
+    """A test that adds an nftables rule with these expressions to a NAT chain."""
     chain = nft.Chain(hook, hook, "nat")
     return lambda: nft.apply_here(
         [nft.table("add", "probe"), *nft.contents("probe", [chain], [(hook, "", list(expressions))])]
@@ -198,6 +207,8 @@ def _nft_rule(*expressions: Expression, hook: str = "prerouting") -> Callable[[]
 
 
 def _present(is_present: Callable[[], bool]) -> Callable[[], None]:
+    """A test that fails if ``is_present`` returns False."""
+
     def attempt() -> None:
         if not is_present():
             raise OSError(errno.ENOENT, os.strerror(errno.ENOENT))
@@ -236,6 +247,7 @@ _PROG_LOAD, _SCHED_CLS = 5, 3
 _RETURN_ZERO = struct.pack("=BBhiBBhi", 0xB7, 0, 0, 0, 0x95, 0, 0, 0)  # r0 = 0; exit
 
 _DENIED = errno.EPERM, errno.EACCES
+# The errors that mean that a feature is absent, not that it is forbidden or broken.
 _ABSENT = (
     *(errno.ENOENT, errno.ENODEV, errno.ENXIO, errno.ENOSYS),
     *(errno.EOPNOTSUPP, errno.EPROTONOSUPPORT, errno.EAFNOSUPPORT),
