@@ -41,7 +41,7 @@ _GENERATION_ID = 1
 
 CREATE, APPEND = 0x400, 0x800
 ECHO = 0x8
-"""A request flag: the kernel replies with an *echo*, the new object as it would list it."""
+"""A request flag: the kernel echoes the new object, in the form in which it would list it."""
 
 _ELEMENTS_PER_MESSAGE = 1000
 """An element has up to 48 bytes, so this many fit into one attribute of 64 KB."""
