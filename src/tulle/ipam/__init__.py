@@ -4,9 +4,10 @@ The address range is partitioned among the peers by the ring, a CRDT that all pe
 allocates from its own ranges without any message, even during a network partition, and asks another peer for
 space when it runs out. Only the first ring needs consensus: this bootstrap uses Paxos.
 
-A range's entry in the ring is keyed by its first address, the *token*, and has the owner's *free count* of
-unused addresses. The first owners are the ring's *seeds*. An address that is in use here but owned by another
-peer is a *conflict*. An ephemeral host never changes the ring, and only borrows small *blocks*.
+The ring has one entry for each range. The entry's key, its *token*, is the first address of the range. Its
+*free count* is the number of unused addresses there, as the owner last reported it. The peers that owned the
+first ring are the *seeds*. An address that is in use on this host but owned by another peer is a *conflict*.
+An ephemeral host never changes the ring, and only borrows small *blocks*.
 
 - Entry point and gossip channel: ``allocator``, ``config``, ``requests``, ``allocator_events``, ``status``.
 - The CRDT and its messages: ``ring``, ``merge``, ``ring_messages``, ``weave``, ``directory``.

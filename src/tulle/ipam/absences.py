@@ -1,5 +1,7 @@
-"""Tracks how long each owner of addresses has been unreachable, and when `status` should advise
-removing it.
+"""Decides when to advise the operator to remove an unreachable host, in order to free its addresses.
+
+A host that has been unreachable only briefly may be restarting, so this module tracks how long each peer has
+been away. All times are on the monotonic clock, and begin again when the daemon restarts.
 """
 
 from collections.abc import Callable, Iterable, Set
@@ -9,20 +11,21 @@ from tulle.mesh.peername import PeerName, format_name
 
 
 class Absences:
-    """The time since which each peer has been unreachable, on this run's monotonic clock."""
+    """Records since when each peer has been unreachable. ``Directory`` keeps it up to date."""
 
     def __init__(self) -> None:
         self.host_responds: Callable[[PeerName], bool] = lambda _: False
         """Whether the host of an unreachable peer still responds, which shows that it is not gone."""
         self.unreachable_owners: dict[PeerName, float] = {}
-        """When this run of the daemon first saw each owner as unreachable, even one that it has never
-        reached.
+        """For each unreachable owner of addresses, when this daemon first saw it as unreachable. This
+        includes owners that the daemon has never reached.
         """
         self._away_since: dict[PeerName, float] = {}
         """When each peer that was reachable in this run became unreachable. ``advice`` uses these times."""
         self._started_at: float | None = None
 
     def reachable_changed(self, before: Set[PeerName], after: Set[PeerName], mono: float) -> None:
+        """Record that the set of reachable peers has changed from ``before`` to ``after``."""
         self._away_since |= dict.fromkeys(before - after, mono)
         self._away_since = {peer: at for peer, at in self._away_since.items() if peer not in after}
 
@@ -33,7 +36,8 @@ class Absences:
         self._away_since = {peer: at for peer, at in self._away_since.items() if peer in known}
 
     def advice(self, away: Iterable[PeerName], mono: float) -> str:
-        """How to free the addresses of these unreachable peers; "" if they may only be restarting.
+        """Return the advice on how to free the addresses of the unreachable peers ``away``. It is "" if one
+        of them may only be restarting.
 
         A peer that this run has never reached has been unreachable at least since our own start.
         """
@@ -47,7 +51,7 @@ class Absences:
         return f"if {subject} gone for good, {commands} frees the addresses"
 
     def _start(self, mono: float) -> float:
-        """When this run began: the first time that it reports."""
+        """Return the time at which this run began, which is taken to be the time of the first call."""
         if self._started_at is None:
             self._started_at = mono
         return self._started_at

@@ -4,12 +4,12 @@ Inside ranges that this peer owns, allocating, claiming and releasing send no me
 asked only when something is missing: the first ring, free space, or an address that another peer owns. Such
 requests wait. They are retried whenever the ring changes, and periodically (``pending_requests``).
 
-The reserve is divided into equal *pieces*, each of which stands for one address on every isolated network.
-An ephemeral host borrows pieces (``lent_pieces``) as well as blocks.
+An ephemeral host only borrows addresses. It borrows small *blocks* (``ephemeral_blocks``), and *pieces* of
+the reserve, each of which gives it one address on every isolated network (``lent_pieces``).
 
-Call ``collect`` after every other call. It returns records, and responses that depend on them. When the
-records are on disk, call ``written``, which puts the messages that depend on them into ``outbox``. So a crash
-cannot undo what a peer was told.
+After calling any other method, call ``collect``. It returns the records to save, and the responses that
+depend on those records. When the records are on disk, call ``written``. Only then do the messages to peers
+appear in ``outbox``. So a crash cannot undo what a peer was told.
 """
 
 import math
@@ -49,8 +49,9 @@ from tulle.mesh.links.required_settings import RequiredSetting
 from tulle.mesh.peername import PeerName
 
 TICK = 5.0
-"""Seconds between retries of waiting requests, if no reachable peer runs tulle. Otherwise they are retried
-as soon as a request to such a peer can time out (``TULLE_TIMEOUT``)."""
+"""Seconds between retries of waiting requests, if all reachable peers run Weave Net. If one of them runs
+tulle, the interval is the shorter ``TULLE_TIMEOUT``.
+"""
 _GOSSIP = Gossip(STATE)
 _HAS_LEFT = "this host has left the cluster and allocates no addresses; run `tulle join` first"
 
@@ -58,10 +59,12 @@ _HAS_LEFT = "this host has left the cluster and allocates no addresses; run `tul
 class Allocator:
     """The entry point of IPAM, and the gossip channel of the ring.
 
-    It has the operations that involve several parts. For the others, call the public parts directly.
+    Its methods are the operations that involve several parts of IPAM. For other operations, callers use a
+    part directly, such as ``takeovers`` or ``owned``.
 
-    A request that may wait has a ``ticket``, which identifies its ``Done`` or ``Failed`` event. ``restored``
-    are the stored records, in any order.
+    A request may have to wait, so it returns nothing. The caller passes a number, the ``ticket``, and later
+    gets a ``Done`` or ``Failed`` event with that ticket from ``collect``. In the docstrings, "Done(T)" gives
+    the type of the result. ``restored`` are the stored records, in any order.
     """
 
     name = "IPallocation"
@@ -82,20 +85,20 @@ class Allocator:
             previous.released,
             config.is_ephemeral,
         )
-        # The bootstrap, whose ring can yield to another group's until it is used; and the messages.
+        # The IPAM bootstrap. Until an address is allocated, another group's ring may replace its result.
         self._election = self.election(config, rng, previous.vote, may_vote=not previous.ring_unreadable)
         self._unused_ring = UnusedRing(owned, peers) if config.may_yield else None
         self._messages = messages = MessageHandler(
             owned, self._election, peers, journal, rng, self._unused_ring
         )
-        self._free_counts = FreeCounts(owned, journal)  # tell others whom to ask for space
+        self._free_counts = FreeCounts(owned, journal)  # tells other peers how much space is free here
         # The parts that ask other peers for space.
         self._space_requests = space_requests = messages.space_requests
         self.pending = PendingRequests(owned, space_requests, journal, peers)
-        self.reclaimer = Reclaimer(owned, space_requests, journal, peers)  # for addresses in use here
+        self.reclaimer = Reclaimer(owned, space_requests, journal, peers)  # for ``owned.conflicts``
         self.pieces = LentPieces(owned, messages, rng)
         self.blocks = BlockRequests(owned, space_requests, config.reserve, rng)
-        self._prefetches = _prefetches(config, owned, space_requests, rng)  # before a request needs it
+        self._prefetches = _prefetches(config, owned, space_requests, rng)  # ask before space is needed
         # The parts that move all ranges of a host: of a peer that is gone, and ours when we leave.
         self.takeovers = Takeovers(
             owned, peers, journal, messages.request_ring, self._ownership_changed, self._in_use
@@ -128,8 +131,9 @@ class Allocator:
     ) -> None:
         """Claim this address. Outside the address range it is only recorded. Done(IPv4Interface).
 
-        ``in_use``: the container has it already. A peer that takes over its range leaves the address to us.
-        ``inherited``: another container here had it until now, so it is free even if its owner is away.
+        ``in_use``: the container has the address already. If a peer then takes over the range around it, that
+        peer gives the address to us. ``inherited``: another container here had the address until now, so it
+        is known to be free even if the peer that owns it is unreachable.
         """
         if not 0 <= prefixlen <= 32:
             problem = UserError(f"{address}/{prefixlen} is not an address; the prefix length is 0 to 32")
@@ -143,7 +147,10 @@ class Allocator:
         self._begin_request(ticket, Prime(), now)
 
     def adopt_ring(self, ring: Ring, now: Instant) -> None:
-        """Take a first ring that was agreed elsewhere, unless there is one. It must have our range."""
+        """Adopt a first ring that was agreed outside of IPAM, as in a Kubernetes ConfigMap.
+
+        Does nothing if this peer has a ring already. The ring must cover our address range.
+        """
         if not self.owned.has_ring:
             before = self.owned.ring
             self.owned.adopt(ring)
@@ -160,6 +167,7 @@ class Allocator:
         return self.owned.allocations.of(ident, subnet)
 
     def holder(self, address: IPv4Address) -> str | None:
+        """The container on this host that has the address, even if its claim is still waiting."""
         return self.owned.allocations.holder(int(address)) or self.pending.claimant(int(address))
 
     def is_out_of_reach(self, subnet: IPv4Network) -> bool:
@@ -215,6 +223,7 @@ class Allocator:
 
     @property
     def is_saved(self) -> bool:
+        """Whether the state that is gossiped is on disk; see ``Journal.dirty``."""
         return not self._journal.dirty
 
     # -- what the node knows
@@ -248,19 +257,24 @@ class Allocator:
         return [] if self._journal.defer(_GOSSIP) else [self._messages.encode_all(now)]
 
     def encode_some(self, dialect: str, keys: Keys, now: Instant) -> list[bytes]:
-        """The state behind these keys; empty while a part of it is not on disk."""
+        """Encode our state, or a request for a ring (``RING_QUERY``). Empty until the state is on disk."""
         return [] if self._journal.defer(_GOSSIP) or not keys else [self._messages.encode(keys, now)]
 
     def merge(self, dialect: str, payload: bytes, sender: PeerName, broadcast: bool, now: Instant) -> Merged:
-        """Merge a peer's state. Our merged state is passed on: for a broadcast always, for gossip if new."""
+        """Merge a peer's state. The mesh forwards our merged state: always after a broadcast, and after other
+        gossip only if our ring has changed.
+        """
         before = self.owned.ring
         self._messages.merge_state(weave.decode_state(payload), sender, broadcast, now)
         self._after_merge(before, now)
         return Merged(STATE, STATE if self.owned.ring is not before else NO_KEYS)
 
     def digest(self, fine: bool, now: Instant) -> bytes:
-        """The ring's digest, which peers compare instead of whole rings (``mesh.channel.Comparable``). Empty
-        while the state is not on disk; and without a ring, unless a peer asks for detail (``fine``)."""
+        """The ring's digest, which peers compare instead of whole rings (``mesh.channel.Comparable``).
+
+        An empty digest makes the mesh send the complete state. It is empty while the state is not on disk. It
+        is also empty while there is no ring, unless a peer asks for the ``fine`` digest.
+        """
         if self._journal.dirty or not (fine or self.owned.has_ring):
             return b""
         return self.owned.ring.digest
@@ -306,7 +320,7 @@ class Allocator:
     # -- time and events
 
     def tick(self, now: Instant) -> None:
-        """Run the timers. Each needs a term in ``next_deadline``."""
+        """Run the timers that are due. ``next_deadline`` must take each of them into account."""
         self.takeovers.tick(now)
         self._handover.tick(now)
         if not self.leaving:
@@ -368,7 +382,7 @@ class Allocator:
             self.pending.retry(now)
 
     def _after_merge(self, before: Ring, now: Instant) -> None:
-        """Continue after a merge; the ring was ``before`` until then."""
+        """Retry the work that a merged ring may allow. ``before`` is our ring before the merge."""
         if self.owned.ring is not before:
             self._handover.merged(before, now)
             self.peers.track_owners(self.owned.ring.owners, now.mono)
@@ -392,7 +406,7 @@ class Allocator:
 def _prefetches(
     config: IpamConfig, owned: OwnedRanges, space_requests: SpaceRequests, rng: Random
 ) -> list[Prefetch | Rebalancer]:
-    """For the default subnet, and for the reserve if there is one."""
+    """Create the parts that ask for space in advance: in the default subnet, and in the reserve if any."""
     if config.is_ephemeral:
         return []
     subnet, reserve = config.default_subnet, config.reserve

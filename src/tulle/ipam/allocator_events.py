@@ -14,6 +14,8 @@ class Done(msgspec.Struct, frozen=True):
 
 
 class Failed(msgspec.Struct, frozen=True):
+    """The request with this ticket was refused."""
+
     ticket: int
     error: UserError
 

@@ -1,4 +1,9 @@
-"""Chooses where to ask for a block of addresses, and from where an ephemeral host gets one."""
+"""Chooses where in the address range to ask for a block of adjacent addresses, and where to lend one.
+
+There are two cases. A permanent host asks for a whole piece of the reserve, which gives it another address on
+an isolated network (``networks.address_choice``). An ephemeral host borrows small blocks from permanent hosts
+(``ephemeral_blocks``).
+"""
 
 from ipaddress import IPv4Network
 from random import Random
@@ -11,6 +16,8 @@ from tulle.ipam.space_requests import SpaceRequests
 
 
 class BlockRequests:
+    """``request`` and ``ranges_of_lenders`` serve the host that asks, and ``lendable`` the lender."""
+
     def __init__(
         self, owned: OwnedRanges, space_requests: SpaceRequests, reserve: IPv4Network | None, rng: Random
     ) -> None:
@@ -18,17 +25,20 @@ class BlockRequests:
         self._peers = space_requests.peers
 
     def request(self, within: IPv4Network, size: int, now: Instant) -> bool:
-        """Ask a reachable peer for an aligned block of this size. False if none has one to spare."""
+        """Ask a reachable peer for ``size`` adjacent addresses that begin at a multiple of ``size``.
+
+        Returns False if no peer has such a block to spare in ``within``.
+        """
         double = 2 * size  # the other peer gives half of what is asked for
         blocks = []
         for span in self._owned.ring.free_spans(network_range(within), self._peers.reachable):
-            end = span.range.end // double * double
+            end = span.range.end // double * double  # rounded down
             if span.free >= double and end - double >= span.range.start:
                 blocks.append(Range(end - double, end))
         return bool(blocks) and self._space_requests.request(self._rng.choice(blocks), self._owned.ring, now)
 
     def ranges_of_lenders(self) -> list[Range]:
-        """The ranges of the permanent hosts that are reachable."""
+        """The ranges of the hosts that could lend addresses now: the reachable permanent hosts."""
         ring = self._owned.ring
         lenders = sorted((ring.owners & self._peers.reachable) - self._peers.ephemeral.known)
         return [owned for peer in lenders for owned in ring.owned_ranges(peer)]
@@ -36,8 +46,9 @@ class BlockRequests:
     def lendable(self, wanted: Range) -> Range:
         """The part of ``wanted`` from which an ephemeral host may get a block.
 
-        Blocks for the shared network avoid the reserve, where they would use up a small isolated network.
-        If only unreachable hosts have other addresses, the reserve supplies one address at a time.
+        Blocks for the shared network avoid the reserve, where they would use up a small isolated network. But
+        if all free addresses outside the reserve belong to unreachable hosts, the result is a single address
+        of the reserve.
         """
         owned, reserve = self._owned, self._reserve
         if reserve is None or wanted.start >= network_range(reserve).start:

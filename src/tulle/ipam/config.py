@@ -12,9 +12,10 @@ _MAX_PREFIX = 30
 
 @dataclass(frozen=True, slots=True)
 class Consensus:
-    """Create the first ring when a majority agrees on the participants. ``quorum_of``: the number of peers.
+    """Create the first ring when a majority of the peers has agreed on who gets a part of the range.
 
-    None: the peers named at launch and this peer, see ``Allocator.expect_voters``.
+    ``quorum_of``: the number of peers of which a majority is needed. If it is None, the voters are this peer
+    and the peers that the operator specified at launch (``Allocator.expect_voters``).
     """
 
     quorum_of: int | None = None
@@ -39,8 +40,9 @@ Bootstrap = Consensus | Seed | Observer
 class IpamConfig:
     """The settings of one peer's allocator.
 
-    ``reserve``: each peer needs a fair share of it, besides space in the default subnet. ``may_yield``: the
-    ring of another group of hosts may replace this peer's ring; see ``unused_ring``.
+    ``reserve``: if it is set, the peer keeps a fair share of it, besides space in the default subnet.
+    ``may_yield``: while no address is in use, the ring of another group of hosts may replace this peer's
+    ring; see ``unused_ring``.
     """
 
     peer: PeerName

@@ -8,12 +8,15 @@ from tulle.ipam.weave import MAX_NICKNAMES, clean_nickname
 from tulle.mesh.peername import PeerName, format_name
 
 MAX_LEARNED = MAX_NICKNAMES // 2
-"""Host names learned from peers. Together with the mesh's names they must fit into one message."""
+"""Limit for the host names learned from peers. With the mesh's host names, they must fit into one message."""
 
 
 class Directory:
-    """Host names come from the mesh and, for owners of ranges that are gone, from other peers and from the
-    disk.
+    """The table of peers that the parts of IPAM share.
+
+    Host names (``nicknames``) normally come from the mesh. But a host that is gone can still own ranges, and
+    messages to users should show its name. So peers also send each other the host names of the ring's owners,
+    and store them on disk.
     """
 
     def __init__(self, me: PeerName) -> None:
@@ -21,21 +24,21 @@ class Directory:
         self._mesh_names: dict[PeerName, str] = {}  # what the mesh reports now
         self._learned: dict[PeerName, str] = {}  # from IPAM messages, the disk, or the mesh earlier
         self._stored: dict[PeerName, str] = {}  # as last saved
-        self._changed = True  # since the last ``names_to_store``
+        self._changed = True  # whether host names have changed since the last ``names_to_store``
         self._stored_owners: frozenset[PeerName] = frozenset()  # the argument of that call
         self.reachable: frozenset[PeerName] = frozenset()
         self.natives: frozenset[PeerName] = frozenset()  # the peers that run tulle, not Weave Net
         self.ephemeral = EphemeralPeers()
         self.absences = Absences()
         self.neighbours_with: Callable[[str], Set[PeerName]] = lambda _: frozenset()
-        """The neighbours that have announced a handshake feature."""
+        """Returns the neighbours that have announced the given feature in their handshake."""
 
     def nicknames(self, owners: frozenset[PeerName]) -> dict[PeerName, str]:
-        """Host names to send: of the owners, and our own."""
+        """The host names to send to other peers: the names of these owners, and our own name."""
         return {peer: text for peer in sorted({*owners, self.me}) if (text := self.nickname(peer))}
 
     def nicknames_of_absent(self, owners: frozenset[PeerName]) -> dict[PeerName, str]:
-        """Host names that the mesh does not send by itself: of owners that are gone, and our own."""
+        """Like ``nicknames``, but without the reachable owners, whose names the mesh distributes anyway."""
         return self.nicknames(owners - self.reachable)
 
     def update(
@@ -55,7 +58,7 @@ class Directory:
         self._mesh_names = {peer: clean_nickname(text) for peer, text in nicknames.items()}
 
     def track_owners(self, owners: frozenset[PeerName], mono: float) -> None:
-        """Follow a change of the owners or of the peers.
+        """Update the absences and the host names after the ring's owners or the peers have changed.
 
         A peer that is neither an owner nor in the mesh is forgotten, because no message mentions it.
         """

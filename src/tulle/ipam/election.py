@@ -1,23 +1,24 @@
-"""The IPAM bootstrap, which creates the first ring by consensus, from seeds, or by asking other peers.
+"""The IPAM bootstrap by consensus: elects the peers among which the first ring divides the address range.
 
-The consensus is Paxos (``paxos``), in which observers do not vote.
+The consensus is Paxos (``paxos``). An *observer* does not vote, and only asks other peers for the ring.
 
 The bootstrap starts when a host has reached one of its configured peers, or needs an address before that.
 Proposals are repeated until there is a ring, because gossip may be lost and proposals may compete. With the
 first ring the election ends for good.
 
-Without ``consensus=N``, only the votes of the peers named at launch count, and each peer may have been given
-a different list. A peer that was given none creates the ring alone, and the peers that were launched with its
-address cannot know that. So a peer first needs the votes of all named peers, even before it votes for a peer
-outside its list. Then every quorum includes the peer that was launched first. A named peer may be gone for
-good, so after ``ALL_VOTES_TIMEOUT`` a majority is enough.
+Without ``consensus=N``, a peer counts only its own vote and the votes of its *named* peers: the peers whose
+addresses it was given at launch. Each peer may have been given a different list. For example, h1 is launched
+without addresses, and creates the ring alone. h2 and h3 are launched with the address of h1, cannot know
+that, and must not create a second ring. So at first a peer needs the votes of all its named peers, both for
+its own proposal and before it votes for a peer outside its list. Every quorum then includes the peer that was
+launched first. A named peer may be gone for good, so after ``ALL_VOTES_TIMEOUT`` a majority is enough.
 
-To avoid competing proposals, only the reachable peer with the lowest peer ID proposes, and the others ask it
-to. Since that peer may be an observer, twice as many peers may propose at each repetition.
+To avoid competing proposals, only the reachable peer with the lowest peer ID proposes, and the other peers
+ask it for a ring. That peer may be an observer, so the number of peers that may propose doubles with each
+attempt.
 
-What our acceptor promised and accepted is stored, under its uid, before it is sent. A restarted process
-continues as the same acceptor. So no vote counts twice, and no promise is forgotten as long as the disk
-works.
+Our vote is stored with our uid before it is sent, so a restarted daemon continues as the same Paxos acceptor.
+No vote counts twice, and no promise is forgotten as long as the disk works.
 
 In the code, ``elector.voters`` are the named peers that were found so far, or ``ALL_PEERS``. The allocator
 calls ``start`` repeatedly while it needs a ring, ``asked`` when another peer needs one, and ``merge`` for
@@ -38,7 +39,7 @@ REPEAT = 5.0
 """Seconds until an unanswered proposal or request is repeated (plus a random 0 to 50 %)."""
 
 MAX_SILENCE = 2
-"""After so many unanswered proposals, the peers named at launch may be observers (``_replace_observers``)."""
+"""Unanswered proposals after which the named peers are suspected to be observers (``_replace_observers``)."""
 
 ALL_VOTES_TIMEOUT = 30.0
 """Seconds, from the first message or request, during which all peers named at launch must vote. Busy hosts
@@ -84,16 +85,18 @@ class Election:
         self._named_count = self._unresponsive_count = 0  # of the addresses named at launch
         self._all_votes_deadline: float | None = None  # until then, ``elector.waits_for_voters`` is set
         self._observers: set[PeerName] = set()
-        """Peers that told us of neither a ring nor a vote. Silent peers may have a ring."""
+        """The peers that have sent a state with neither a ring nor votes. A peer that has sent nothing is not
+        included, because it may have a ring.
+        """
         self._has_withheld = False
         """Whether we have withheld a vote before. Only the first time may cause a proposal of our own."""
 
     def expect_voters(self, named: int, own: int, found: frozenset[PeerName], missing: int = 0) -> bool:
-        """Set how many addresses were named at launch, how many of these are our own, which peers responded
-        there, and how many addresses have not responded yet.
+        """Set the named peers. Returns True if a waiting proposal should be repeated immediately.
 
-        Fewer addresses later never lower the majority. True if a waiting proposal should be repeated
-        immediately.
+        ``named``: how many hosts were named at launch; a lower number in a later call is ignored. ``own``:
+        how many of them are this host itself. ``found``: the peers that have responded. ``missing``: how many
+        hosts have not responded yet.
         """
         if self.elector.voters is ALL_PEERS:  # the named peers do not matter
             return False
@@ -115,7 +118,10 @@ class Election:
             elector.quorum = max(self._majority, len(elector.voters) + 1 + self._unresponsive_count)
 
     def _end_wait_if_due(self, now: Instant) -> bool:
-        """End the wait for all votes, which starts with the first call. True if this call has ended it."""
+        """After ``ALL_VOTES_TIMEOUT``, lower the quorum from all named peers to a majority.
+
+        The timeout starts with the first call. Returns True only from the call that ends the wait.
+        """
         if self._all_votes_deadline is None:
             self._all_votes_deadline = now.mono + ALL_VOTES_TIMEOUT
         if not self.elector.waits_for_voters or now.mono < self._all_votes_deadline:
@@ -126,7 +132,10 @@ class Election:
         return True
 
     def heard(self, peer: PeerName, votes: Mapping[NodeId, Vote] | None) -> None:
-        """This peer has sent its state, without a ring. ``votes`` None: it does not vote, or only asks."""
+        """Record whether a peer without a ring is an observer, given the ``votes`` in its message.
+
+        ``votes`` is None if the peer does not vote, or only asks for a ring.
+        """
         if votes is None:
             self._observers.add(peer)
         elif any(node.name == peer for node in votes):
@@ -144,7 +153,8 @@ class Election:
             step = self._vote(reachable)
             if step != NOTHING:
                 return step
-        return self._attempt(now, reachable) or Step(ask=True)  # asks only after None, not ``NOTHING``
+        attempt = self._attempt(now, reachable)
+        return Step(ask=True) if attempt is None else attempt
 
     def asked(self, now: Instant, reachable: Set[PeerName]) -> Step:
         """Another peer needs a ring: propose if it is our turn."""
@@ -179,7 +189,10 @@ class Election:
         return self.can_vote and (voters is ALL_PEERS or len(voters) + 1 >= self.elector.quorum)
 
     def _replace_observers(self, reachable: Set[PeerName]) -> None:
-        """Count every peer's vote from now on, if enough named peers are connected but do not vote."""
+        """Accept the votes of all peers from now on, if the named peers appear to be observers.
+
+        That is assumed if enough of them are reachable to form a quorum with us, and yet they do not vote.
+        """
         voters = self.elector.voters
         if voters is ALL_PEERS:
             return
@@ -190,13 +203,16 @@ class Election:
             self._update_quorum()
 
     def merge(self, votes: Mapping[NodeId, Vote], now: Instant, reachable: Set[PeerName]) -> Step:
+        """Merge the votes that a peer has sent, and update our own vote."""
         wait_has_ended = self._end_wait_if_due(now)
         return self._vote(reachable) if self.elector.update(votes) or wait_has_ended else NOTHING
 
     def _vote(self, reachable: Set[PeerName]) -> Step:
-        """Vote if we may. A vote for an unnamed proposer is withheld until the named peers follow it.
+        """Update our vote as far as Paxos allows.
 
-        They may be waiting for us in turn. So among them and us, the peer with the lowest ID then proposes.
+        We withhold our vote from a proposer that is not a named peer, until our named peers have voted for
+        it. But they may be waiting for us in the same way. To break that deadlock, we propose if we have the
+        lowest peer ID among the reachable named peers and us.
         """
         if not self.can_vote:
             return NOTHING

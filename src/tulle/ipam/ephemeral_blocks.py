@@ -1,8 +1,11 @@
 """Chooses the small blocks of addresses that permanent hosts lend to ephemeral hosts.
 
-An ephemeral host never changes the ring: it gives no space away and reports no free counts. So its entries
-cannot conflict with the reclaiming host's entries. Ring tokens are never removed, but reclaimed blocks are
-given out again, so the ring grows only with the number of ephemeral hosts that exist at one time.
+An ephemeral host never changes the ring: it gives no space away and reports no free counts. So when it is
+gone and a permanent host takes its blocks back, their versions of the ring cannot conflict.
+
+Each new block adds entries to the ring, and entries are never removed. But a block that was taken back is
+lent again with the same entries. So the ring grows only with the number of ephemeral hosts that exist at one
+time.
 """
 
 from collections.abc import Iterable
@@ -12,8 +15,9 @@ from tulle.ipam.ring import Range
 from tulle.mesh.peername import PeerName
 
 MAX_BLOCK = 8
+"""The number of addresses in a block, if the subnet is large enough."""
 MIN_BLOCKS = 128
-"""A subnet has at least this many blocks; in a small subnet, a block is one address."""
+"""In smaller subnets, the block size is halved until the subnet has this many blocks, down to one address."""
 
 
 class EphemeralPeers(NamedTuple):
@@ -28,14 +32,16 @@ class EphemeralPeers(NamedTuple):
 
 
 def first_block(free_runs: Iterable[Range], wanted: Range) -> Range | None:
-    """The lowest free block for a request in the subnet ``wanted``, aligned so that it has the same tokens
-    each time.
+    """The lowest block that fits into one of the ``free_runs``, which are ranges of free addresses.
+
+    The size of the subnet ``wanted`` decides the size of the block. A block begins at a multiple of its size,
+    so that it has the same ring entries each time it is lent.
     """
     size = MAX_BLOCK
     while size > 1 and size * MIN_BLOCKS > wanted.size:
         size //= 2
     for run in free_runs:
-        start = -(-run.start // size) * size
+        start = -(-run.start // size) * size  # rounded up
         if start + size <= run.end:
             return Range(start, start + size)
     return None

@@ -1,7 +1,8 @@
 """Decides when to gossip corrected counts of this peer's free addresses.
 
-The counts only tell others whom to ask first, and every correction goes to every peer. So the larger their
-relative error, the sooner they are corrected.
+Each ring entry has a count of its free addresses, which allocations and releases make outdated. The counts
+only tell other peers whom to ask for space first, and every correction goes to every peer. So corrections are
+rate-limited: the larger the relative error of a count, the sooner it is corrected.
 """
 
 from tulle.ipam.journal import Journal
@@ -10,9 +11,9 @@ from tulle.ipam.ring_messages import STATE
 from tulle.mesh.channel import Gossip
 
 INTERVAL = 30.0
-"""Seconds between corrections, unless a count is wrongly zero or wrongly not zero."""
+"""Minimum seconds between corrections. It does not apply if a count is wrongly zero, or should be zero."""
 TOLERANCE, SMALL_INTERVAL = 0.25, 600.0
-"""A relative error that is small, and the seconds between corrections of such errors."""
+"""A relative error up to ``TOLERANCE`` waits until ``SMALL_INTERVAL`` seconds after the last correction."""
 
 
 class FreeCounts:
@@ -22,8 +23,9 @@ class FreeCounts:
         self._next_small_correction = 0.0
 
     def correct_if_due(self, mono: float) -> None:
+        """Correct our counts in the ring and gossip it, unless it is too early for an error of this size."""
         error = self._owned.free_count_error()
-        is_urgent = error >= 1
+        is_urgent = error >= 1  # either the reported or the true count is zero
         if not error or (not is_urgent and mono < self.next_correction):
             return
         self.next_correction = mono + INTERVAL

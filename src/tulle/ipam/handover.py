@@ -2,9 +2,10 @@
 
 Several hosts may leave concurrently, and hand their ranges to each other. So a leaving host does this:
 
-1. It gives its ranges to a peer that it has not seen leaving. It passes on ranges that arrive later too.
+1. It gives its ranges to a peer that it has not seen leaving. If other hosts give it ranges later, it passes
+   those on too.
 2. It waits until each peer has sent a ring that shows the handover. Such a ring has all ranges that the peer
-   has given to this host, and the peer will give it no more.
+   has given to this host. And the peer now knows that this host is leaving, so it will give it no more.
 3. It stops waiting ``CONFIRM_TIMEOUT`` after its last handover.
 
 A ring *entry* is one range with its owner and version; its ``token`` is the range's first address.
@@ -26,14 +27,14 @@ CONFIRM_TIMEOUT = 3.0
 """Seconds to wait for the other peers to confirm."""
 
 MAX_ASKED = 64
-"""Peers that are asked for a confirmation."""
+"""Maximum number of peers that are asked for a confirmation."""
 
 
 class HandoverResult(msgspec.Struct, frozen=True):
     """Result of leaving. ``recipient`` got the ranges; None if no peer is reachable, and this peer remains
     their owner.
 
-    ``confirmed``: the recipient knows of them, or there was nothing to give.
+    ``confirmed``: the recipient has confirmed that it owns the ranges, or there was nothing to give.
     """
 
     recipient: PeerName | None
@@ -41,6 +42,8 @@ class HandoverResult(msgspec.Struct, frozen=True):
 
 
 class Handover:
+    """The state of this peer's departure. ``start`` begins it, and the result is a ``HandoverResult``."""
+
     def __init__(
         self,
         owned: OwnedRanges,
@@ -57,7 +60,7 @@ class Handover:
         self._exchange_rings, self._ownership_changed = exchange_rings, ownership_changed
         self._tickets: list[int] = []  # the waiting requests to leave, which ``journal`` responds to
         self._departed: set[PeerName] = set()
-        """Peers that gave everything away meanwhile, or were removed."""
+        """The peers that have left too, or were removed, since our handover began."""
         self._recipient: PeerName | None = None
         self._handed_over: dict[int, Entry] = {}
         """All entries given away, by token."""
@@ -82,13 +85,14 @@ class Handover:
             self._finish(confirmed=True)
 
     def merged(self, before: Ring, now: Instant) -> None:
-        """Pass on what a merge brought us; the ring was ``before`` until then."""
+        """While leaving, pass on any ranges that a merge has given us. ``before`` is our previous ring."""
         if not self.started:
             return
         earlier = {entry.token: entry for entry in before.entries}
         for entry in self._owned.ring.entries:
             was = earlier.get(entry.token, entry)
-            # Such a jump means that the previous owner has left or was removed, so stop waiting for it.
+            # A version rises this far only if the previous owner has left or was removed. Stop waiting
+            # for that owner's confirmation.
             if was.peer != entry.peer and entry.version - was.version >= TAKEOVER_STEP:
                 self._departed.add(was.peer)
                 self._unconfirmed_entries.pop(entry.token, None)
@@ -96,7 +100,7 @@ class Handover:
             self._hand_over(now)
 
     def ring_received(self, peer: PeerName, theirs: Ring | None) -> None:
-        """A peer has sent its ring, which was merged already."""
+        """Note what a peer's ring confirms, and finish if nothing is left. The ring was merged already."""
         known = {} if theirs is None else {entry.token: entry.version for entry in theirs.entries}
         for token, entry in list(self._unconfirmed_entries.items()):
             if entry.peer == peer and known.get(token, -1) >= entry.version:
@@ -114,7 +118,7 @@ class Handover:
         return self._deadline
 
     def _has_ranges_to_give(self) -> bool:
-        """An ephemeral host hands nothing over: its blocks are reclaimed."""
+        """Whether we still own ranges. An ephemeral host gives none: a permanent host reclaims them."""
         return self._owned.me in self._owned.ring.owners and not self._owned.is_ephemeral
 
     def _hand_over(self, now: Instant) -> None:
@@ -150,5 +154,5 @@ class Handover:
 
 
 def choose_recipient(ring: Ring, candidates: frozenset[PeerName]) -> PeerName | None:
-    """The peer that gets the ranges of a leaving host: an owner, if one of the candidates is."""
+    """Choose the peer that gets the ranges of a leaving host. Peers that own ranges are preferred."""
     return min(ring.owners & candidates or candidates, default=None)

@@ -1,10 +1,11 @@
 """Delays messages until the records that they depend on are on disk.
 
-So no peer learns of anything that a crash could undo. ``node.write_ahead`` saves the records, and delays the
-responses in the same way.
+This way, no peer learns of anything that a crash could undo. ``node.write_ahead`` saves the records, and
+delays the responses to local requests in the same way.
 
-A message moves in three steps: ``send`` queues it, ``collect`` hands out the records before it for writing,
-and ``written`` moves it to the ``outbox``. A ``ticket`` identifies the request that a response is for.
+A message moves in three steps: ``send`` queues it, ``collect`` returns the records that must be written
+first, and ``written`` moves the message to the ``outbox``. A ``ticket`` identifies the request that a
+response is for.
 """
 
 from tulle.errors import UserError
@@ -15,24 +16,26 @@ from tulle.mesh.channel import Outgoing
 
 
 class Journal:
+    """Buffers all output of IPAM: records to save, messages to peers, responses and log lines."""
+
     def __init__(self) -> None:
         self.outbox: list[Outgoing] = []
         """Messages that may be sent."""
-        self._records: dict[tuple[str, str], bytes | None] = {}
+        self._records: dict[tuple[str, str], bytes | None] = {}  # to save, by kind and key; None: to delete
         self._events: list[Done | Failed | Log] = []
-        self._uncollected: list[Outgoing] = []
+        self._uncollected: list[Outgoing] = []  # the messages since the last ``collect``
         self._waiting: list[Outgoing] = []
         """Messages whose records were collected, but are not on disk yet."""
         self._unwritten_kinds: set[str] = set()
         """The kinds of the records that were collected, but are not on disk yet."""
-        self._deferred: Outgoing | None = None
+        self._deferred: Outgoing | None = None  # see ``defer``
 
     @property
     def dirty(self) -> bool:
-        """Whether a part of our state is not on disk yet; then nothing of it may be sent.
+        """Whether a part of our state is not on disk yet; if so, the state must not be gossiped.
 
-        Allocations on this host (``HELD``) are ignored: on a slow disk one is always pending, and they are
-        not sent to others.
+        Allocations on this host (``HELD``) are ignored. They are never sent to other peers, and on a slow
+        disk there would always be an unwritten one.
         """
         return any(kind != HELD for kind in (*self._unwritten_kinds, *(kind for kind, _ in self._records)))
 
@@ -54,7 +57,7 @@ class Journal:
         self._uncollected.append(message)
 
     def defer(self, gossip: Outgoing) -> bool:
-        """If the state is ``dirty``, send this gossip once it no longer is. Returns whether it is."""
+        """If the state is ``dirty``, queue this gossip until the state is on disk, and return True."""
         if is_dirty := self.dirty:
             self._deferred = gossip
         return is_dirty

@@ -1,12 +1,15 @@
 """Lets an ephemeral host allocate addresses on small isolated networks, by borrowing from a permanent host.
 
-The reserve is divided into equal *pieces*. On each isolated network, one address stands for each piece: its
-*share*. Only the owner of the whole piece may allocate it (``networks.address_choice``).
+The reserve is divided into equal *pieces*. Each piece corresponds to one address on each isolated network,
+which is called a *share*. Normally only the host that owns the whole piece may allocate its shares
+(``networks.address_choice``).
 
-An ephemeral host never gives space away. If it owned a whole piece, other hosts could not get the single
-addresses in it. So the owner of the piece lends it only a small block. Then no host owns the whole piece, and
-its shares belong to the ephemeral host while it has that block. The ring does not show this, so a restarted
-daemon asks for other pieces.
+An ephemeral host must not own a whole piece: it never gives space away, so other hosts could not get the
+single addresses in the piece. Instead, the owner lends it only a small block inside the piece. No host owns
+the whole piece then, so no other host can allocate its shares. The ephemeral host may allocate them as long
+as it has that block.
+
+The ring does not record that a block stands for a piece. So a restarted daemon asks for other pieces.
 """
 
 import math
@@ -25,9 +28,9 @@ from tulle.ipam.space_requests import TULLE_TIMEOUT
 from tulle.mesh.peername import PeerName
 
 RETRY_DENIED = 60.0
-"""Seconds until a piece is requested again."""
+"""Seconds until a piece that was denied may be requested again."""
 CHOICES = 16
-"""A host chooses among the highest pieces, up to this number. Reusing them keeps the ring small."""
+"""A host picks one of this many highest pieces. Lending the same pieces again keeps the ring small."""
 
 
 class LentPieces:
@@ -35,7 +38,7 @@ class LentPieces:
 
     def __init__(self, owned: OwnedRanges, messages: MessageHandler, rng: Random) -> None:
         self._owned, self._messages, self._rng = owned, messages, rng
-        self._asked: Range | None = None
+        self._asked: Range | None = None  # the piece for which a response is awaited
         self._asked_at = -math.inf
         self._denied_at: dict[Range, float] = {}
 
@@ -56,11 +59,13 @@ class LentPieces:
         return bool(candidates)
 
     def granted(self, piece: Range) -> None:
+        """On an ephemeral host: the owner has lent us this piece."""
         if piece == self._asked:
             self._owned.borrowed_pieces.add(piece)
             self._asked = None
 
     def denied(self, piece: Range, now: Instant) -> None:
+        """On an ephemeral host: the owner has refused to lend this piece."""
         if piece == self._asked:
             self._asked, self._denied_at[piece] = None, now.mono
 
@@ -75,13 +80,17 @@ class LentPieces:
             self._messages.send(to, weave.PieceGrant(piece), now)
 
     def _block_of(self, piece: Range) -> Range | None:
-        """Free addresses of a piece that this host owns completely, and whose shares it does not use."""
+        """Choose the block of free addresses to lend in this piece; None if the piece cannot be lent.
+
+        This host must own the whole piece, and must not use any of its shares.
+        """
         owned = self._owned
-        if piece.size <= 2 or piece.start in owned.reserved:  # too small, or its share may be reserved
+        # A share that is kept for a container's return is marked by reserving its piece's first address.
+        if piece.size <= 2 or piece.start in owned.reserved:
             return None
         if subtract([piece], owned.ring.owned_ranges(owned.me)):  # not all ours
             return None
-        # The holder of a share also holds an address in the piece, with the piece as its subnet.
+        # Is a share in use? Its container then also holds an address whose subnet is this piece.
         holders = {owned.allocations.holder(address) or "" for address in owned.space.used_in(piece)}
         held = (interface for ident in holders for interface in owned.allocations.of(ident))
         if any(network_range(interface.network) == piece for interface in held):

@@ -1,15 +1,18 @@
 """The merge function of the ring CRDT, which resolves every conflict.
 
-For each token one entry wins, by a total order:
+A ring entry gives the owner of the range that begins at its *token*. If both rings have an entry for a token,
+the winner is the entry with:
 
 1. the higher version,
 2. at equal versions the lower peer ID,
 3. between copies of one peer's entry the lower free count.
 
-Free counts are then lowered to the sizes of their arcs. Tokens are never removed. So the merge is a join:
-commutative, associative and idempotent. Peers that received the same rings agree, in whatever order. If two
-owners had the same version (``contested``), the winner raises its version, which also convinces peers that
-break such ties differently (Weave Net).
+The other ring may have split a range, so each free count is then limited to the size of its range. Tokens are
+never removed. So the merge is a join: commutative, associative and idempotent. Peers that received the same
+rings agree, in whatever order.
+
+If two owners had the same version of an entry, its token is ``contested``. The winner then raises its version
+(``OwnedRanges.merge``), so that even Weave Net peers, which break such ties differently, agree.
 """
 
 from dataclasses import replace

@@ -1,11 +1,12 @@
 """The ranges that this peer owns and the addresses used in them, in memory and on disk.
 
-Owning and using are separate. Addresses stay in use when their range is lost (a takeover while this peer was
-away, a repaired conflict). They become conflicts: never allocated twice here, shown in the status, and
-requested from the new owner.
+Owning an address and using it are separate. This peer can lose a range, for example by a takeover while it
+was away, while its containers keep their addresses there. Such an address becomes a *conflict*: it is not
+allocated again here, appears in the status, and is requested from its new owner (``reclaim``).
 
-A *reserved* address waits for its previous container (``core.networks.reservations``). It is allocated and
-given away last. If the reservation is *firm*, only a request for exactly that address gets it.
+A *reserved* address is kept for the container that had it before (``core.networks.reservations``); this is
+unrelated to the reserve. It is allocated or given away only when nothing else is free. If the reservation is
+*firm*, only a request for exactly that address gets it.
 """
 
 from collections.abc import Collection, Iterable, Iterator, Mapping
@@ -26,7 +27,7 @@ from tulle.ipam.stored_addresses import HELD, RING, RING_KEY, held_record, ring_
 from tulle.mesh.peername import PeerName
 
 MAX_OWN_SPLIT = 1 << 16
-"""With more entries than this no range is split further, because every peer has to store the ring."""
+"""If the ring has this many entries, this peer splits no more ranges, because every peer stores the ring."""
 
 
 class OwnedRanges:
@@ -50,20 +51,20 @@ class OwnedRanges:
         self.startup_grace = StartupGrace()  # delays allocation until a peer has confirmed the stored ring
         self.free_counts_changed = False  # the free counts in our ring entries may be outdated
         self._isolated: list[Range] = []  # the subnets of isolated networks that lie in the range, ascending
-        self.has_isolated_networks = False  # even outside the range
+        self.has_isolated_networks = False  # whether any exist, even outside the address range
         # What it uses:
         self.allocations = allocations  # the addresses of each holder
         self.conflicts: set[int] = set()  # addresses in use here that another peer owns
-        self.released = ReleasedAddresses(released, journal)  # recently, oldest first; they are reused last
+        self.released = ReleasedAddresses(released, journal)  # recently released; they are reused last
         self.reserved: dict[int, bool] = {}  # whether each reservation is firm, oldest first; not stored
-        # Three indexes of both, for finding free addresses:
-        self.space = Space()  # which addresses this peer owns, and which of them are used
-        self._unreserved = Space()  # the same, but the ``reserved`` addresses count as used
-        self._untouched = Space()  # and the ``released`` addresses too
+        # Three indexes for finding free addresses. They differ in which addresses count as used:
+        self.space = Space()  # the allocated addresses
+        self._unreserved = Space()  # the allocated and the ``reserved`` addresses
+        self._untouched = Space()  # the allocated, the ``reserved`` and the ``released`` addresses
         # Ephemeral hosts:
         self.is_ephemeral = is_ephemeral
         self.borrowed_pieces: set[Range] = set()
-        """On an ephemeral host: the ranges that each give it one address on every isolated network."""
+        """On an ephemeral host: the pieces of the reserve that it has borrowed (``lent_pieces``)."""
         for address in allocations:
             if address in self.allocation_range:
                 self.space.use(address)
@@ -77,16 +78,19 @@ class OwnedRanges:
         return bool(self.ring.entries)
 
     def first_free(self, within: Range) -> int | None:
-        """The address to allocate in a range: the lowest address that was not released recently, or else the
-        address that was released first. An isolated network's address is chosen only if the range lies inside
-        that network."""
+        """Choose the address to allocate in a range; None if this peer has no free address there.
+
+        The first choice is the lowest address that is neither reserved nor recently released. Next is the
+        address that was released longest ago, and last a reserved address. Addresses of an isolated network
+        are chosen only if ``within`` lies inside that network.
+        """
         ranges = self._without_isolated(within)
         untouched = (run.start for part in ranges for run in self._untouched.free_runs(part))
         released = (address for address in self.released if address not in self.reserved)
-        last = self._free_among(chain(released, self._yielding(within)), ranges)
-        return next(chain(untouched, last), None)
+        fallbacks = self._free_among(chain(released, self._usable_reserved(within)), ranges)
+        return next(chain(untouched, fallbacks), None)
 
-    def _yielding(self, within: Range) -> Iterator[int]:
+    def _usable_reserved(self, within: Range) -> Iterator[int]:
         """The reserved addresses that a request for this range may get if nothing else is free."""
         return (address for address, is_firm in self.reserved.items() if not is_firm or within.size == 1)
 
@@ -108,7 +112,7 @@ class OwnedRanges:
         self._update_indexes(address)
 
     def _update_indexes(self, address: int) -> None:
-        """An address was allocated, released or reserved, or no longer is."""
+        """Update the three indexes after the address was allocated, released or reserved, or no longer is."""
         is_held = self.allocations.holder(address) is not None
         is_taken = is_held or address in self.reserved
         self._untouched.set_used(address, is_taken or address in self.released)
@@ -166,7 +170,7 @@ class OwnedRanges:
     def merge(self, theirs: Ring) -> tuple[list[Range], bool]:
         """Merge another peer's ring. Raises RingMismatch.
 
-        Returns the ranges lost, and whether the merged ring has different owners from the peer's ring.
+        Returns the ranges that this peer has lost, and whether the other peer's ring has outdated owners.
         """
         merged, contested = repairing_merge(self.ring, theirs)
         self.startup_grace.end()
@@ -187,7 +191,7 @@ class OwnedRanges:
         clipped = wanted.clip(self.allocation_range)
         if clipped.size <= 0 or len(self.ring.entries) >= MAX_OWN_SPLIT or self.is_ephemeral:
             return None
-        reserved = self._free_among(self._yielding(clipped), [clipped])
+        reserved = self._free_among(self._usable_reserved(clipped), [clipped])
         given = self._unreserved.donation(clipped) or next((Range(each, each + 1) for each in reserved), None)
         if given is not None:
             self.adopt(self.ring.grant(given, to))
@@ -211,7 +215,7 @@ class OwnedRanges:
         if len(self.ring.entries) >= MAX_OWN_SPLIT or self.is_ephemeral:
             return False
         ring = self.ring.grant(block, to)
-        # Without free addresses in its entries, no peer asks it for space.
+        # Report the block as full, so that no peer asks the ephemeral host for space.
         self.adopt(
             ring.with_entries(
                 replace(entry, free=0) if entry.token in block else entry for entry in ring.entries
@@ -231,7 +235,8 @@ class OwnedRanges:
     def transfer(self, source: PeerName, to: PeerName, users: Mapping[int, PeerName]) -> list[Range]:
         """Give everything of ``source`` to ``to`` without its consent, except the addresses in ``users``.
 
-        Each of those goes to the peer that uses it. Returns the ranges that ``source`` had.
+        ``users`` maps addresses to the peers whose containers have them, and those peers get them. Returns
+        the ranges that ``source`` had.
         """
         ranges = self.ring.owned_ranges(source)
         ring = self.ring.transfer(source, to)
@@ -250,7 +255,10 @@ class OwnedRanges:
             self.adopt(self.ring.report_free(self.me, self._unreserved.free_in))
 
     def free_count_error(self) -> float:
-        """The largest relative error of our free counts: 0 if all are right, 1 if either number is zero."""
+        """The largest relative error of our reported free counts, from 0 to 1.
+
+        It is 1 if a count is wrongly zero, or should be zero.
+        """
         if not self.free_counts_changed:
             return 0.0
         pairs = [

@@ -1,16 +1,19 @@
 """Paxos: agrees once on the peers among which the address range is first divided.
 
-Every node keeps, for every known node, the highest proposal that it promised to respect and the proposal that
-it accepted last. This *vote* only grows, so votes merge like other gossip. A proposal is chosen when a
-quorum has accepted values with the same origin. The value is a list of peers.
+Each acceptor has a *vote*: the highest proposal that it has promised to respect, and the proposal that it
+accepted last. A vote only grows, so nodes simply gossip all votes that they know, and merge them. The value
+to agree on is a list of peers. It is chosen when a quorum has accepted it from the same original proposal
+(``Vote.origin``).
 
-An acceptor is a peer ID and a uid, because a node that lost its promises must not be mistaken for the
-acceptor that made them. A node that kept them (see ``own_vote``) continues under its old uid. Quorums count
-peer IDs, so an acceptor and its successor on the same host are never two votes.
+An acceptor is identified by a peer ID and a uid, because a node that has lost its promises must not be
+mistaken for the acceptor that made them. A node that has kept its promises on disk (see ``own_vote``)
+continues under its old uid. Quorums count peer IDs, so an acceptor and its successor on the same host are
+never two votes.
 
-If the nodes count different ``voters``, two quorums may have no node in common. So a node follows a proposer
-that is not among its voters only after a quorum of its voters does. If the voters of each node are earlier
-nodes, every quorum then includes the first node.
+Each node may count the votes of a different set of peers, its ``voters``. Two quorums could then have no node
+in common, and choose different values. To prevent that, a node *follows* (promises or accepts) a proposer
+outside its voters only after a quorum of its voters has done so. If each node's voters were launched before
+it, every quorum then includes the node that was launched first.
 """
 
 from collections.abc import Iterable, Mapping
@@ -23,7 +26,7 @@ from tulle.mesh.peername import UNKNOWN_PEER, PeerName
 MAX_ROUND = 0xFFFF_FFFF
 
 MAX_ELECTORS = 4096
-"""Limit for stored and sent acceptors: no peer reads more."""
+"""Maximum number of acceptors whose votes are stored and sent. Peers reject messages with more."""
 
 
 class NodeId(NamedTuple):
@@ -50,7 +53,8 @@ NO_PROPOSAL = Proposal(0, NOBODY)
 class Vote:
     """What one acceptor is known to have promised and accepted.
 
-    ``origin`` is the proposal that first had ``value``; later proposals carry both on.
+    ``origin`` is the proposal that first had ``value``. A later proposal that adopts the value keeps its
+    origin.
     """
 
     promise: Proposal = NO_PROPOSAL
@@ -154,7 +158,10 @@ class Elector:
         return tuple(sorted(set(values[chosen[0]]))) if chosen else None
 
     def _own_consensus(self) -> tuple[PeerName, ...] | None:
-        """``consensus`` with a list of voters: only the proposer knows whose votes it needs."""
+        """``consensus`` for a node with a list of voters.
+
+        Only the proposer decides, because only it knows whose votes it needs.
+        """
         own = self.votes.get(self.me, NO_VOTE)
         if not own.accepted.round or (own.accepted.proposer != self.me and self.quorum > 1):
             return None
@@ -168,7 +175,10 @@ class Elector:
         return self._may_follow(ballot, followers)
 
     def _may_follow(self, ballot: Proposal, followers: Iterable[NodeId]) -> bool:
-        """A proposer outside our voters needs a quorum of them as ``followers``, while we wait for them."""
+        """Whether we may promise or accept this ballot. ``followers`` are the nodes that have done so.
+
+        While ``waits_for_voters`` is set, a proposer outside our voters needs a quorum of our voters first.
+        """
         if self.voters is ALL_PEERS or not self.waits_for_voters:
             return True
         return ballot.proposer.name in {self.me.name, *self.voters} or self._is_quorum([self.me, *followers])
@@ -177,6 +187,7 @@ class Elector:
         return len(self._counted(nodes)) >= self.quorum
 
     def _counted(self, nodes: Iterable[NodeId]) -> set[PeerName]:
+        """The peer IDs of those nodes whose votes we count."""
         names = {node.name for node in nodes}
         return names if self.voters is ALL_PEERS else names & {*self.voters, self.me.name}
 

@@ -21,8 +21,9 @@ from tulle.ipam.requests import AddressClaim, Allocate, Prime, Request
 from tulle.ipam.space_requests import SpaceRequests
 
 OWNER_TIMEOUT = 3.0
-"""Seconds after which a request for addresses of an unreachable owner is refused or explained. Just after a
-launch, no peer is reachable yet."""
+"""Seconds that a request waits for an unreachable owner before it is refused, or the reason is logged. The
+delay is needed because no peer is reachable just after a launch.
+"""
 
 
 def check_subnet(subnet: IPv4Network, allocation_range: IPv4Network) -> None:
@@ -46,10 +47,10 @@ class PendingRequests:
     ) -> None:
         self._owned, self._space_requests = owned, space_requests
         self._journal, self._directory = journal, directory
-        self.waiting: dict[int, Request] = {}
+        self.waiting: dict[int, Request] = {}  # by ticket, as are the next two
         self._arrived_at: dict[int, float] = {}
         self._explained: dict[int, str] = {}  # the advice that was logged for each waiting request
-        self._closed: UserError | None = None
+        self._closed: UserError | None = None  # set when this peer leaves: the error for all requests
         self._lease_end = -math.inf if owned.is_ephemeral else math.inf
 
     def set_lease(self, until: float, now: Instant) -> None:
@@ -102,7 +103,10 @@ class PendingRequests:
                 self._explain(ticket, request, now)
 
     def _try(self, ticket: int, request: Request, now: Instant) -> bool:
-        """Returns whether the request is finished, with a result or an error. So do the methods below."""
+        """Try to complete a request. Returns True if it has got its result or error, False if it must wait.
+
+        ``_allocate``, ``_claim``, ``_assign`` and ``_claim_elsewhere`` return the same.
+        """
         match request:
             case Allocate():
                 return self._allocate(ticket, request, now)
@@ -119,7 +123,10 @@ class PendingRequests:
         return owned.has_ring and owned.startup_grace.is_over(now) and now.mono < self._lease_end
 
     def _explain(self, ticket: int, request: Allocate | AddressClaim, now: Instant) -> None:
-        """Log why a request waits, if it needs a peer that cannot be reached, and later what to do."""
+        """Log a warning if a request waits for an unreachable peer.
+
+        The warning is repeated once the peer has been away long enough to advise its removal.
+        """
         away = self._space_requests.unreachable_owners(request.wanted, self._owned.ring)
         advice = self._directory.absences.advice(away, now.mono)
         if not away or not self._ready(now) or self._explained.get(ticket) == advice:
@@ -170,8 +177,8 @@ class PendingRequests:
         """Handle a claim of an address that another peer owns."""
         owner = self._owned.ring.owner(int(request.interface))
         if request.in_use and (self._owned.is_ephemeral or owner in self._directory.ephemeral.known):
-            # The container uses the address even after a refusal. Once assigned, it is a known conflict, and
-            # is then requested from its owner or replaced.
+            # The container would keep using the address even if the claim were refused. Assigning it records
+            # a conflict, so the address is later requested from its owner, or replaced.
             return self._assign(ticket, request, request.interface)
         label = self._directory.label(owner)
         what = f"unable to claim {request.interface} for {request.ident}"

@@ -1,17 +1,20 @@
 """Obtains some address space before the first container needs it.
 
-A host that joins after the IPAM bootstrap owns nothing, and others may own nothing in the default subnet.
-Such a host asks for a little space while others have plenty. It asks for little, because space that it never
-uses is lost to all if the host disappears. One ``Prefetch`` does that, and a second one serves the reserve.
+A host that joins after the IPAM bootstrap owns nothing, and other hosts may own nothing in the default
+subnet. So a host has two ``Prefetch`` objects, which ask for space while other peers have plenty:
 
-The reserve is small, and a host needs a good part of it to start containers during a partition. The *fair
-share* is the reserve divided by the number of reachable hosts. A host gets a *starter share*, usually half of
-that, and the rest with its first container. The more of the reserve unreachable hosts own, the less newcomers
-take; they ask when they need more. ``rebalancer`` restores a share that has shrunk.
+- In the default subnet, it asks for little, because its space is lost to all hosts if it disappears.
+- In the reserve, it asks for a good part. The reserve is small, and the host needs that part to start
+  containers during a partition.
 
-``update`` schedules a request if this host has no free address in the subnet, and ``tick`` sends it and
-repeats it until there is one. In the reserve, the first container causes one more request, if the host has at
-most half of its share free.
+A host's *fair share* is the size of the reserve divided by the number of reachable hosts. A host without
+containers gets a *starter share*, usually half of the fair share, and the rest with its first container. The
+more of the reserve unreachable hosts own, the less a new host takes; it asks again when it needs more.
+``rebalancer`` restores a share that has shrunk.
+
+``update`` schedules a request if this host has no free address in the subnet. ``tick`` sends the request, and
+repeats it until an address is free. In the reserve, the first container causes one more request, if the host
+has at most half of its share free.
 """
 
 import math
@@ -25,35 +28,38 @@ from tulle.ipam.space_requests import SpaceRequests
 from tulle.mesh.peername import PeerName
 
 MIN_SPARE = 16
-"""A *span*, the adjacent ranges of one owner, must have this many free addresses to be asked for some."""
+"""Space is requested only from a *span*, the adjacent ranges of one owner, with this many free addresses."""
 
 MAX_REQUEST = 256
 """Maximum number of addresses to ask for; the giver keeps half of them."""
 
 DELAY_FACTOR = 1e-4
-"""The first request waits up to this many seconds times the cube of the number of peers: all peers ask, each
-transfer is sent to all, and handling it takes longer the more there are. So large clusters send no more
-messages per second than small clusters."""
+"""The first request has a random delay of up to this many seconds times the cube of the number of peers.
+
+Three costs grow with that number: all peers ask, each transfer is sent to all peers, and handling it takes
+longer. With the delay, large clusters send no more messages per second than small clusters.
+"""
 
 MIN_RETRY, MAX_RETRY = 5.0, 60.0
 """Seconds until the next request; the delay doubles each time, up to the maximum."""
 
 STARTER_SHARE = 1024
-"""The limit for a host without containers while an owner is unreachable. This many addresses of the reserve
-let it allocate two addresses on every isolated /24 network."""
+"""The largest starter share while an owner is unreachable. With this many addresses of the reserve, a host
+can allocate two addresses on every isolated /24 network.
+"""
 
 SCARCE = 0.25
 """If unreachable hosts own more than this fraction of the reserve, the next two limits apply."""
 
 SCARCE_SHARE, SCARCE_STARTER_SHARE = 512, 16
-"""For a host with containers (one address on every /24 network), and for a host without."""
+"""The largest share of a host with containers (one address on every /24 network), and of a host without."""
 
 
 class Prefetch:
     """Asks other peers in the background, so that this host has free addresses in ``subnet``.
 
-    ``is_reserve``: take a share instead of a little. ``avoided``: the end of the subnet, which is left alone
-    while other parts have space.
+    ``is_reserve``: ``subnet`` is the reserve, so ask for this host's ``share``. ``avoided``: a range at the
+    end of ``subnet``, in which space is requested only if the rest has none to spare.
     """
 
     def __init__(
@@ -71,13 +77,13 @@ class Prefetch:
         self._preferred = subnet if avoided is None else Range(subnet.start, avoided.start)
         self._awaits_first_container = is_reserve and not self._has_containers
         self._wants_fair_share = False
-        """From the first container until the next ``tick``: the starter share is no longer enough."""
+        """Set from the first container until the next ``tick``, which then asks for the rest of the share."""
         self.due = math.inf
         """When ``tick`` has something to do."""
         self._retry_delay = MIN_RETRY
         self._lacking_since: float | None = None  # None while we have a free address
         self._delay_fraction: float | None = None
-        """Our random fraction of the maximum delay; None once we have asked."""
+        """The random fraction of ``max_delay`` that the first request waits; None once it was sent."""
 
     def update(self, now: Instant) -> None:
         """Start or stop asking, depending on whether we lack space now."""
@@ -102,7 +108,7 @@ class Prefetch:
             self._delay_fraction = None
             self.due = now.mono + self._retry_delay
             self._retry_delay = min(2 * self._retry_delay, MAX_RETRY)
-        else:  # only the first container made this due
+        else:  # we have free addresses, but the first container has raised our share
             self.due = math.inf
             if self._owned.space.free_in(self.subnet) > self.share // 2:
                 return
@@ -116,11 +122,12 @@ class Prefetch:
             self._space_requests.request(wanted, self._owned.ring, now)
 
     def request_share(self, now: Instant, min_free: int = MIN_SPARE) -> bool:
-        """Ask a peer that has at least ``min_free`` addresses of the reserve. False if there is none.
+        """Ask a peer that has at least ``min_free`` addresses of the reserve. False if no peer has.
 
         A peer gives at most half of what it has in the requested range, so ask for twice the share. If no
         span is that large, ask the richest peer for any part of the reserve; it gives its largest block.
-        Requests for small spans would halve them, until no host has a block large enough for a small network.
+        Asking for a small span instead would halve that span, and eventually no host would own enough
+        adjacent addresses to allocate on a small isolated network.
         """
         requests, twice_the_share = self._space_requests, 2 * self.share
         spans = self._owned.ring.free_spans(self.subnet, self._peers.reachable - self._peers.ephemeral.known)
@@ -178,7 +185,7 @@ class Prefetch:
         )
 
     def _candidates(self, within: Range) -> list[Range]:
-        """A part of each span with plenty of free space: its end, which is used last."""
+        """The ranges worth asking for: the end of each span with plenty of free space, which is used last."""
         candidates = []
         for _, span, free in self._owned.ring.free_spans(within, self._peers.reachable):
             if free >= MIN_SPARE:

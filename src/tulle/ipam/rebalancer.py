@@ -1,11 +1,12 @@
 """Keeps this host's share of the reserve from dwindling as hosts are replaced.
 
-This host's ``share`` is the ``fair_share`` (``prefetch``), or less if it has no containers, or if
-unreachable hosts own much of the reserve.
+Each new host takes addresses from the other hosts, and a host that leaves gives all of its addresses to one
+host. Over time, the reserve becomes unevenly distributed.
 
-Each new host takes addresses from the others, and a host that leaves gives all of its addresses to one host.
-So a host with less than half of its share asks a host with more than a fair share. The giver keeps at least
-half of its addresses, so it never has to ask for them back.
+The *fair share* is the size of the reserve divided by the number of reachable hosts. This host should own its
+``Prefetch.share``: the fair share, or less if it has no containers or if unreachable hosts own much of the
+reserve. If it has less than half of that free, it asks a host that has more than a fair share. The giver
+keeps at least half of its addresses, so it never has to ask for them back.
 """
 
 import math
@@ -22,20 +23,27 @@ CHECK_DELAY = 30.0
 combines more changes into one check, but corrects the share later."""
 
 REQUEST_DELAY, URGENT_REQUEST_DELAY = 1800.0, 2.0
-"""Seconds over which requests are spread at random after the check, plus ``Prefetch.max_delay``, which grows
-with the cluster. Concurrent requests would split one range into crumbs."""
+"""The longest random delay from the check to the request, in seconds; see ``URGENT`` for the second.
+``Prefetch.max_delay``, which grows with the cluster, is added. Without the delay, concurrent requests would
+split one range into tiny parts.
+"""
 
 SMALL_CLUSTER = 16
-"""Above so many hosts, ``REQUEST_DELAY`` grows with the square of their number, so that the idle cost does
-not: more hosts ask, and each transfer sends a longer ring to every host."""
+"""Above this many hosts, ``REQUEST_DELAY`` grows with the square of their number. That keeps the load of an
+idle cluster constant, although more hosts ask, and each transfer sends a longer ring to every host.
+"""
 
 URGENT = 1 / 8
-"""With less than this fraction of its share, a host may have no address on a small network."""
+"""With less than this fraction of its share, a host may have no address on a small network. It then uses
+``URGENT_REQUEST_DELAY``.
+"""
 
 
 class Rebalancer:
-    """``reserve`` is the ``Prefetch`` that obtains a host's first addresses of the reserve. It also computes
-    the share, and sends the requests.
+    """Checks this host's share after the ring or the peers have changed, and asks for more after a delay.
+
+    ``reserve`` is the ``Prefetch`` that obtains a host's first addresses of the reserve. It also computes the
+    share, and sends the requests.
     """
 
     def __init__(
@@ -46,7 +54,7 @@ class Rebalancer:
         self._ring, self._reachable = owned.ring, frozenset[PeerName]()
         self._check_at = self._request_at = math.inf
         self._retry_delay = CHECK_DELAY
-        """From a request to the next check: a lost request changes nothing that would cause a check."""
+        """Seconds from a request to the next check. A lost request would cause no check by itself."""
 
     @property
     def due(self) -> float:
@@ -59,6 +67,7 @@ class Rebalancer:
         return REQUEST_DELAY * max(1.0, hosts / SMALL_CLUSTER) ** 2
 
     def update(self, now: Instant) -> None:
+        """Schedule a check if the ring or the reachable peers have changed."""
         ring, reachable = self._owned.ring, self._peers.reachable
         if ring is not self._ring or reachable is not self._reachable:
             self._ring, self._reachable = ring, reachable
@@ -66,11 +75,12 @@ class Rebalancer:
             self._retry_delay = CHECK_DELAY
 
     def tick(self, now: Instant) -> None:
+        """Check the share. If it is too small, schedule a request, or send the request that is due."""
         if now.mono < self.due:
             return
         self._check_at = math.inf
         free, share = self._owned.space.free_in(self._reserve.subnet), self._reserve.share
-        if not 0 < free < share // 2:  # it has enough; or nothing, and then ``reserve`` asks by itself
+        if not 0 < free < share // 2:  # we have enough; or nothing, and then the ``Prefetch`` asks by itself
             self._request_at = math.inf
         elif now.mono >= self._request_at:
             self._request_at = math.inf

@@ -21,12 +21,14 @@ RETRY_DENIED = 60.0
 
 
 class Reclaimer:
+    """Requests each such address on every ``tick``, and logs an error if its owner refuses."""
+
     def __init__(
         self, owned: OwnedRanges, space_requests: SpaceRequests, journal: Journal, directory: Directory
     ) -> None:
         self._owned, self._space_requests = owned, space_requests
         self._journal, self._directory = journal, directory
-        self._retry_at: dict[int, float] = {}  # by address, for those that the owner has refused
+        self._retry_at: dict[int, float] = {}  # when to ask again for each address that was refused
 
     def is_denied(self, address: int) -> bool:
         """Whether the owner uses the address itself."""

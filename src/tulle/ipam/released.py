@@ -16,7 +16,11 @@ MAX_RELEASED = 1024
 
 
 class ReleasedAddresses:
-    """Each address has the sequence number of its release. Changes are saved in ``journal``."""
+    """The last ``MAX_RELEASED`` released addresses. Changes are saved in ``journal``.
+
+    Each address has the sequence number of its release, so the order survives a restart. ``restored`` maps
+    the stored addresses to their numbers.
+    """
 
     def __init__(self, restored: Mapping[int, int], journal: Journal) -> None:
         self._journal = journal
@@ -46,8 +50,7 @@ class ReleasedAddresses:
             self._journal.save(RELEASED, str(IPv4Address(address)), None)
 
     def last(self, candidates: Iterable[IPv4Address]) -> Iterator[IPv4Address]:
-        """The candidates in the order of allocation: released addresses last, and among them the oldest
-        first."""
+        """Reorder the candidates so that released addresses come last, the oldest release first."""
         postponed = {}
         for address in candidates:
             if (number := self._sequence.get(int(address))) is None:

@@ -26,7 +26,10 @@ OTHER_BOOTSTRAP = (
 
 
 def required_settings(ring: Ring, negotiate: Negotiate | None = None) -> tuple[RequiredSetting, ...]:
-    """The range and, once there is a ring, its ``seed_digest``. ``negotiate`` may accept another digest."""
+    """The settings to compare: the address range and, once there is a ring, its ``seed_digest``.
+
+    If a peer has another digest, ``negotiate`` decides whether it is accepted anyway.
+    """
     ours = written(ring.range)
     of_range = RequiredSetting(RANGE_FEATURE, ours, OTHER_RANGE.replace("{ours}", ours))
     if not ring.seeds:
@@ -40,12 +43,12 @@ def other_range(mine: Range, theirs: Range) -> str:
 
 
 def written(piece: Range) -> str:
-    """A range in the form of ``10.32.0.0/12``, if possible."""
+    """Format a range for messages: as a subnet such as ``10.32.0.0/12`` if it is one, or as first-last."""
     networks = list(summarize_address_range(IPv4Address(piece.start), IPv4Address(piece.end - 1)))
     return str(networks[0] if len(networks) == 1 else piece)
 
 
 def seed_digest(ring: Ring) -> str:
-    """A digest of the seeds: the peers that owned the first ring."""
+    """A digest of the peers that owned the first ring. It tells separately bootstrapped rings apart."""
     names = b"".join(seed.to_bytes(6, "big") for seed in ring.seeds)
     return blake2b(names, digest_size=8).hexdigest()

@@ -1,6 +1,6 @@
 """Restores the IPAM ring from the stored state after a restart, if it still fits the daemon's settings.
 
-Messages to users call the ring the division.
+Messages to users call the ring "the division of the address range".
 """
 
 from tulle.ipam.config import IpamConfig, Seed
@@ -12,11 +12,10 @@ from tulle.mesh.peername import UNKNOWN_PEER, format_name
 
 
 def resume(previous: Restored, config: IpamConfig, owned: OwnedRanges, journal: Journal) -> None:
-    """Give ``owned`` the stored ring if it still fits, and log what does not fit. Without a ring, divide the
-    range among the configured seed peers, if there are any.
+    """Load the stored ring into ``owned``, unless the address range has changed, and log any problems.
 
-    An unreadable ring is not created again: others have parts of it, and a second bootstrap would never merge
-    with theirs.
+    If no ring is stored and seed peers are configured, divide the range among them. That is not done if the
+    stored ring is unreadable: other peers still have that ring, and a new ring would never merge with theirs.
     """
     for problem in previous.problems:
         journal.log("error", problem)

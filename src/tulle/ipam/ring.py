@@ -1,9 +1,9 @@
 """The ring CRDT: which peer owns which part of the address range.
 
-Sorted tokens cut the range into arcs. The arc of a token reaches to the next token (the last arc wraps
-around) and belongs to the peer in the token's entry. Only the owner changes an entry, and raises its version
-each time, so the higher version is newer. The exception is a takeover of a removed peer's entries
-(``transfer``). Tokens are never removed.
+The ring is a sorted list of entries. Each entry has an address, its *token*, and the peer that owns the
+entry's *arc*: the addresses from this token up to the next token. The last arc wraps around to the first
+token. Only the owner changes an entry, and raises its version each time, so the higher version is newer. The
+exception is a takeover of a removed peer's entries (``transfer``). Tokens are never removed.
 
 Rings are immutable; every change makes a new ring. Addresses are integers, ends are exclusive.
 """
@@ -19,12 +19,12 @@ from typing import NamedTuple
 from tulle.mesh.peername import PeerName
 
 TAKEOVER_STEP = 100
-"""How far a takeover raises versions, to exceed whatever the owner did meanwhile."""
+"""How far a takeover raises versions, so that they exceed changes of the old owner that we have not seen."""
 
 MAX_VERSION = 0xFFFF_FFFF
 
 MAX_ENTRIES = 1 << 17
-"""Longer rings are refused: no real cluster divides its range so far, and every peer has to store it."""
+"""Longer rings are refused: no real cluster has this many entries, and every peer has to store it."""
 
 
 class Range(NamedTuple):
@@ -50,7 +50,10 @@ class Range(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Entry:
-    """One token. ``free`` is how many free addresses the owner last reported: a hint for requests."""
+    """The owner of the arc that begins at ``token``.
+
+    ``free`` is how many free addresses the owner last reported there: a hint about whom to ask for space.
+    """
 
     token: int
     peer: PeerName
@@ -63,7 +66,7 @@ class Entry:
 
 
 class Arc(NamedTuple):
-    """An entry with the ranges of its arc: two if it passes the end of the range."""
+    """An entry with the addresses of its arc: one range, or two if the arc wraps around."""
 
     entry: Entry
     ranges: tuple[Range, ...]
@@ -232,7 +235,8 @@ class Ring:
         for entry in self.entries:
             if entry.token in given:
                 entries[entry.token] = replace(entry.raised(), peer=to)
-        # The giver keeps what follows. ``self.end`` is a free count too high for any arc, until ``clamped``.
+        # The giver keeps the addresses after ``given``, which may need a new entry. Its free count starts at
+        # ``self.end``, which is too high for any arc, and ``clamped`` lowers it to the size of the arc.
         if given.end < self.end and given.end not in entries:
             entries[given.end] = Entry(given.end, giver, 0, self.end)
         elif given.end == self.end and self.start not in entries:
@@ -254,7 +258,10 @@ class Ring:
         )
 
     def report_free(self, peer: PeerName, count: Callable[[Range], int]) -> Ring:
-        """Correct the peer's free counts; changed entries get a higher version."""
+        """Correct the peer's free counts; changed entries get a higher version.
+
+        ``count`` returns the number of free addresses in a range.
+        """
         entries = list(self.entries)
         for arc in self.arcs(peer):
             entries[self.index_of(arc.entry.token)] = _recount(arc, count)

@@ -1,7 +1,10 @@
-"""Builds and handles messages about addresses: gossip, and transfers of space between peers.
+"""Builds and handles IPAM's messages: gossip, and transfers of space between peers.
 
-Peers gossip the ring. Until there is one, they gossip the Paxos votes of the ``election``. Rings with
-different seeds cannot be merged, but a ring without addresses in use can yield (``unused_ring``).
+Peers gossip the ring. Until there is one, they gossip the Paxos votes of the ``election``. A peer that needs
+space sends a request to an owner. The owner changes the ring or sends a denial, and then sends its ring.
+
+Rings that were bootstrapped separately have different seeds, and cannot be merged. But a ring without
+addresses in use can *yield*: the other ring replaces it (``unused_ring``).
 """
 
 from collections.abc import Iterable, Mapping, Set
@@ -25,13 +28,15 @@ from tulle.mesh.channel import Broadcast, Keys, Unicast
 from tulle.mesh.peername import PeerName
 
 STATE: Keys = frozenset({"state"})
-"""The only key of this channel."""
+"""The gossip key for our state. The ring is always sent whole, so one key is enough."""
 
 RING_QUERY: Keys = frozenset({"question"})
-"""Key of an empty state, with which a peer asks others to propose the first ring."""
+"""The gossip key for a state without ring and votes, which asks other peers to propose the first ring."""
 
 
 class MessageHandler:
+    """Applies received messages to the ring and the election, and sends messages through ``journal``."""
+
     def __init__(
         self,
         owned: OwnedRanges,
@@ -100,7 +105,7 @@ class MessageHandler:
         self.respond(wanted, self._owned.donate(wanted, to) if is_permanent else None, to, now)
 
     def handle_block_request(self, wanted: Range, usable: Range, to: PeerName, now: Instant) -> None:
-        """The same for an ephemeral host, which gets a block from ``usable``, a part of ``wanted``."""
+        """Respond to an ephemeral host's request for ``wanted``, with a block from its part ``usable``."""
         if self.may_lend(to, now):
             self.respond(wanted, self._owned.lend(usable, to), to, now)
 
@@ -110,7 +115,10 @@ class MessageHandler:
         return owned.has_ring and to in self._directory.ephemeral.active and owned.startup_grace.is_over(now)
 
     def respond(self, wanted: Range, given: Range | None, to: PeerName, now: Instant) -> None:
-        """Tell a peer what it was ``given`` (None: nothing). The ring itself carries the transfer."""
+        """Respond to a request for space. ``given`` is the range that the peer gets; None: it is denied.
+
+        There is no message for a grant: the peer sees its new range in our ring.
+        """
         if given is None:
             self._owned.report_free()
             self.send(to, weave.SpaceDenied(wanted), now)
@@ -134,7 +142,10 @@ class MessageHandler:
         return wanted.clip(self._owned.allocation_range).size <= 0
 
     def send_in_use(self, to: PeerName, addresses: Iterable[int], now: Instant) -> None:
-        """Tell a tulle peer which addresses we use without owning them, as it may be taking them over."""
+        """Tell a tulle peer which addresses we use without owning them.
+
+        The peer may be about to take over their range (``takeover``), and then gives these addresses to us.
+        """
         if to in self._directory.natives and (batch := tuple(sorted(addresses)[: weave.MAX_IN_USE])):
             self.send(to, weave.InUse(batch), now)
 
@@ -173,7 +184,7 @@ class MessageHandler:
             self.send_ring(sender, now)
 
     def _resolve_other_seeds(self, theirs: Ring, sender: PeerName, now: Instant) -> bool:
-        """Let one of two separately created rings yield. False if neither can."""
+        """Handle a ring with other seeds. Returns True if it or our ring yields, False if neither can."""
         ours = self._owned.ring
         if self._unused_ring is None or ours.range != theirs.range or ours.seeds == theirs.seeds:
             return False

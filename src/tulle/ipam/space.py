@@ -1,7 +1,8 @@
 """Free and used addresses in the ranges that this peer owns.
 
-An address is free if it is owned and not in use. A range can be lost and come back while its addresses stay
-in use. Addresses in use are sorted, so a binary search skips any number of adjacent addresses.
+An address is free if it is owned and not in use. Ownership and use are tracked separately, because this peer
+can lose a range and get it back while addresses in it stay in use. The used addresses are kept sorted, so one
+binary search skips a whole run of adjacent addresses.
 """
 
 from bisect import bisect_left, bisect_right, insort
@@ -55,6 +56,7 @@ class Space:
         return next((run.start for run in self.free_runs(within)), None)
 
     def free_in(self, within: Range) -> int:
+        """The number of free addresses in the range."""
         return sum(piece.size - len(self.used_in(piece)) for piece in self._owned_in(within))
 
     def free_runs(self, within: Range) -> Iterator[Range]:
@@ -76,8 +78,8 @@ class Space:
     def donation(self, within: Range) -> Range | None:
         """The range to give to a peer that asks for space in this range; None if nothing is free there.
 
-        The largest free block that is aligned like a subnet. If that is more than half of the free addresses,
-        only its upper half, so that the giver keeps some.
+        It is the largest free block that is aligned like a subnet. If that block has more than half of the
+        free addresses, only its upper half is given, so that this peer keeps some.
         """
         best: Range | None = None
         total = 0
@@ -106,7 +108,8 @@ def aligned_blocks(run: Range) -> Iterator[Range]:
     start = run.start
     while start < run.end:
         alignment = start & -start if start else 1 << 32  # the lowest set bit
-        size = min(alignment, 1 << (run.end - start).bit_length() - 1)
+        largest_fitting = 1 << ((run.end - start).bit_length() - 1)  # a power of two
+        size = min(alignment, largest_fitting)
         yield Range(start, start + size)
         start += size
 

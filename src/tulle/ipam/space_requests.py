@@ -1,8 +1,8 @@
 """Asks other peers for address space.
 
 For each wanted range one peer is asked at a time, chosen at random among the reachable owners and weighted by
-their free counts. After a denial the next owner is asked. A request has failed when every owner has denied
-it. While an owner is unreachable or has not responded, the request stays open.
+the free addresses that they report. After a denial the next owner is asked. A request has failed when every
+owner has denied it. While an owner is unreachable or has not responded, the request stays open.
 """
 
 from collections.abc import Callable
@@ -18,11 +18,12 @@ TIMEOUT = 5.0
 """Seconds to wait for a response before asking again, because messages can be lost."""
 
 TULLE_TIMEOUT = 1.0
-"""The same for peers that run tulle, which respond immediately."""
+"""The ``TIMEOUT`` for peers that run tulle, which respond immediately."""
 
 FIRST_CHOICE_ATTEMPTS = 3
-"""Requests without a response after which an ephemeral host asks its coordinator last, not first: its disk
-may be full."""
+"""An ephemeral host first asks its coordinator, the host that reclaims its blocks. After this many attempts
+it prefers other owners, because a coordinator with a full disk cannot respond.
+"""
 
 _FORGET = 60.0
 """Seconds after its last attempt at which a request is dropped."""
@@ -37,11 +38,14 @@ class _Query:
     attempts: int = 0
     denying: set[PeerName] = field(default_factory=set)
     """The peers whose denial has arrived, but not yet the ring that follows it."""
-    denied: set[PeerName] = field(default_factory=set)
+    denied: set[PeerName] = field(default_factory=set)  # the peers whose denial is final
 
 
 class SpaceRequests:
-    """``send`` is called with the peer to ask and the range."""
+    """The open requests for space, one for each wanted range.
+
+    Callers repeat ``request`` until they have an address. ``send`` sends a peer the request for a range.
+    """
 
     def __init__(
         self,
@@ -54,7 +58,10 @@ class SpaceRequests:
         self._queries: dict[Range, _Query] = {}
 
     def request(self, wanted: Range, ring: Ring, now: Instant) -> bool:
-        """Ask a peer if it is time to. False if the request failed: every owner of a part denied it."""
+        """Ask an owner for space in ``wanted``, unless the previous request may still get its response.
+
+        Returns True while the request is open, and False once every owner has denied it.
+        """
         free = self.donors(wanted, ring)
         query = self._queries.setdefault(wanted, _Query())
         if query.asked in free and query.asked in self.peers.reachable and now.mono < self._retry_at(query):
@@ -93,7 +100,10 @@ class SpaceRequests:
             query.denying.add(peer)
 
     def ring_received(self, peer: PeerName, theirs: Ring, merged: Ring) -> None:
-        """Apply the peer's denials. If it has not heard of space that it was given, it is asked again."""
+        """Make the peer's denials final, now that its ring ``theirs`` has arrived and was ``merged``.
+
+        A denial is dropped if the peer owns more of the wanted range than it knew. It is then asked again.
+        """
         for wanted, query in self._queries.items():
             if peer in query.denying:
                 query.denying.remove(peer)
@@ -113,7 +123,9 @@ class SpaceRequests:
         self._queries.pop(wanted, None)
 
     def forget_denials(self, now: Instant) -> None:
-        """Forget denials of requests that wait for an unreachable owner: the others may have space by now."""
+        """Let requests that wait for an unreachable owner ask the other owners again, which may have space by
+        now. Also drop old requests.
+        """
         for wanted, query in list(self._queries.items()):
             if query.asked is None and now.mono >= query.asked_at + TIMEOUT:
                 query.denied.clear()

@@ -14,6 +14,10 @@ GRACE = 3.0
 
 
 class StartupGrace:
+    """The wait after a restart. It begins with the first ``is_over`` after ``require``, and lasts ``GRACE``
+    seconds or until ``end``.
+    """
+
     def __init__(self) -> None:
         self._required = False
         self._until: float | None = None
@@ -27,7 +31,7 @@ class StartupGrace:
         self._required = False
 
     def is_over(self, now: Instant) -> bool:
-        """Whether addresses may be allocated. The time starts with the first call."""
+        """Whether addresses may be allocated. The first call starts the timer."""
         if self._required:
             if self._until is None:
                 self._until = now.mono + GRACE
@@ -36,5 +40,5 @@ class StartupGrace:
 
     @property
     def deadline(self) -> float:
-        """When the time ends; infinite if no request waits for it."""
+        """When the wait ends; infinite if the timer is not running."""
         return self._until if self._required and self._until is not None else math.inf

@@ -15,7 +15,10 @@ from tulle.mesh.peername import UNKNOWN_PEER, PeerName
 
 
 class EntryStatus(msgspec.Struct, frozen=True):
-    """One token of the ring. ``free`` is counted for this host and as last reported for others."""
+    """One entry of the ring: ``peer`` owns the ``size`` addresses from ``token`` on.
+
+    ``free`` is exact for this host's entries. For other entries, it is what their owner last reported.
+    """
 
     token: IPv4Address
     size: int

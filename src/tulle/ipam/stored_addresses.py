@@ -30,7 +30,7 @@ RING_KEY = "ring"
 VOTE_KEY = "vote"
 NAMES_KEY = "owners"
 
-RecordTuple = tuple[str, str, bytes]
+RecordTuple = tuple[str, str, bytes]  # kind, key, value
 _Entry = tuple[int, int, int, int]  # token, peer, version, free
 _Proposal = tuple[int, int, int]  # round, and the proposer's peer ID and UID
 
@@ -63,7 +63,7 @@ class Restored:
     allocations: Allocations = field(default_factory=Allocations)
     released: dict[int, int] = field(default_factory=dict)  # the sequence number by address
     ring: Ring | None = None
-    ring_unreadable: bool = False
+    ring_unreadable: bool = False  # a ring was stored, but its record is invalid
     peer: PeerName | None = None  # this host's peer ID when it stored the ring
     vote: tuple[NodeId, Vote] | None = None
     nicknames: dict[PeerName, str] = field(default_factory=dict)

@@ -3,7 +3,7 @@
 A takeover by mistake makes two peers allocate the same addresses, which no protocol can repair. And no peer
 can know whether another peer is gone for good: a host that is cut off is as silent as a host that is powered
 off, and its containers keep running without the daemon. So the ranges of a peer are taken only with
-``force``, by which the operator confirms it. Without it, the error lists the risks.
+``force``, by which the operator confirms that the peer is gone. Without ``force``, the error lists the risks.
 
 Every other peer is first asked for its ring, because it may have got space from the lost peer that we do not
 know of. Owners that do not respond are listed, beforehand as a warning and afterwards in the result.
@@ -11,12 +11,12 @@ know of. Owners that do not respond are listed, beforehand as a warning and afte
 The ring is fetched with a request for space outside the whole range. No peer owns space there, so every peer,
 even a Weave Net peer, responds with a denial and its ring.
 
-Addresses of the lost peer that containers elsewhere use go to the hosts of these containers: a host that
-starts again with an empty disk and a new peer ID still runs its containers. Peers that run tulle send these
-addresses before their ring.
+Containers on another peer may use addresses of the lost peer: a host that starts again with an empty disk has
+a new peer ID, but still runs its containers. Each such address goes to the peer that uses it. Peers that run
+tulle report these addresses before they send their ring.
 
-Two peers may remove the same peer concurrently. So the ranges go not to the peer that asks but to a recipient
-that every peer computes alike from the owners that responded.
+Two peers may remove the same peer concurrently. So the ranges do not simply go to the peer that runs the
+command. Every peer computes the same recipient from the owners that responded.
 """
 
 from collections.abc import Callable, Iterable
@@ -58,8 +58,8 @@ class _PendingTakeover:
     ticket: int
     peer: PeerName
     force: bool
-    others_deadline: float  # the next deadline: first for peers without ranges, then ``owners_deadline``
-    owners_deadline: float
+    others_deadline: float  # for peers without ranges; once it has passed, it is set to ``owners_deadline``
+    owners_deadline: float  # for peers that own ranges
     unanswered: set[PeerName] = field(default_factory=set)  # the peers whose ring has not arrived
     in_use: dict[PeerName, Iterable[int]] = field(default_factory=dict)  # see ``in_use_received``
 
@@ -87,7 +87,7 @@ class Takeovers:
         self._closed: UserError | None = None  # set when this peer leaves: the error for all takeovers
 
     def start(self, ticket: int, peer: PeerName, force: bool, now: Instant) -> None:
-        """Begin; the response comes through the journal."""
+        """Begin to take over the ranges of ``peer``. The result, a ``TakenOver``, goes to the journal."""
         if peer == self._owned.me:
             how = f"`tulle cluster leave` on it (Kubernetes: {DELETE_NODE})"
             self._journal.refuse(ticket, UserError(f"this host cannot remove itself; use {how}"))
@@ -159,9 +159,9 @@ class Takeovers:
         """The peer that gets the ranges. Peers that remove the same host should choose alike."""
         ephemeral = self._peers.ephemeral
         if takeover.peer in ephemeral.known and ephemeral.coordinator is not None:
-            return ephemeral.coordinator  # it may be reclaiming them at this moment
+            return ephemeral.coordinator  # it may be reclaiming the same blocks at this moment
         owners = self._owned.ring.owners.difference(unasked, {takeover.peer}, ephemeral.known)
-        # The nearest peer ID by XOR: the same on every peer, but not the same for every lost peer.
+        # Take the nearest peer ID by XOR. All peers agree on it, and it differs between lost peers.
         return min(owners, key=lambda owner: owner ^ takeover.peer, default=self._owned.me)
 
     def _unreachable_owners(self, peer: PeerName) -> list[PeerName]:
@@ -169,7 +169,7 @@ class Takeovers:
         return sorted(permanent - self._peers.reachable - {peer, self._owned.me})
 
     def _refuse_without_force(self, takeover: _PendingTakeover) -> bool:
-        """Refuse the takeover of an owner without ``force``, and list the risks."""
+        """If the peer owns ranges and ``force`` is not set, respond with the risks and return True."""
         text = "" if takeover.force else self.risks(takeover.peer)
         if text:
             self._journal.refuse(takeover.ticket, UserError(text, 409))

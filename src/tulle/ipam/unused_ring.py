@@ -1,8 +1,9 @@
 """Lets two groups of hosts merge that bootstrapped IPAM separately, if one group has no address in use.
 
-Rings with different seeds cannot be joined, so one ring *yields*: its hosts replace it with the other ring.
-An unused ring yields to a used ring, and of two unused rings, the higher seed digest yields. A host never
-gives up a ring in which it has an address, so no address is duplicated.
+Each ring is identified by its *seed digest*, a hash of the peers that first owned it. Rings with different
+digests cannot be merged, so one ring *yields*: its hosts replace it with the other ring. An unused ring
+yields to a used ring. Of two unused rings, the ring with the higher digest yields. A host never gives up a
+ring in which it has an address, so no address is duplicated.
 
 A merge has two steps, because a handshake carries only a ring's digest and its ``Use``:
 
@@ -10,8 +11,9 @@ A merge has two steps, because a handshake carries only a ring's digest and its 
 2. When the winning ring arrives by gossip, the other host replaces its own ring, and broadcasts the new one.
    The rest of its group then follows, as each sees that an owner of the old ring has yielded.
 
-To keep its group together, the first host yields only while all owners are its neighbours and can follow. If
-one of them allocates at that moment, the rings are ranked again, or that host refuses the others.
+A group must not split. So a host is the first to yield only if all owners of its ring are its neighbours, and
+run tulle with this feature. One of them may still allocate an address at that moment. Its ring is then a used
+ring, which wins after all if the other ring is unused. Otherwise that host refuses the other hosts.
 """
 
 from collections import deque
@@ -40,8 +42,9 @@ class Use(StrEnum):
     UNUSED = "unused"
     """No address is allocated, and all owners can follow. This host may be the first to yield."""
     UNKNOWN = "unknown"
-    """The ring shows no use, but an owner is out of reach, or isolated networks may have addresses that it
-    does not show. This host only follows another owner."""
+    """The ring shows no use, but addresses may be in use anyway: on an owner that is out of reach, or on
+    isolated networks. This host yields only after another owner of its ring has yielded.
+    """
     NO_RING = "none"
 
 
@@ -57,7 +60,9 @@ class UnusedRing:
         self._former_rings: deque[Ring] = deque(maxlen=MAX_MERGES)
         """The rings that this host has given up. One of them can still win, if it was used meanwhile."""
         self._owners_without_ring: set[PeerName] = set()
-        """Owners that have lost their state. If such a host has another ring, it may not have yielded."""
+        """The owners that have lost their state. If such a host later sends another ring, that does not prove
+        that it has yielded.
+        """
 
     # --- step 1: the handshake
 
@@ -91,20 +96,20 @@ class UnusedRing:
     # --- step 2: gossip with a ring of other seeds
 
     def is_yielding(self, theirs: Ring) -> bool:
-        """Whether the sender is about to replace this ring with ours."""
+        """Whether the sender of ``theirs`` is about to replace that ring with ours."""
         digest = seed_digest(theirs)
         is_expected = theirs.is_unused and digest in self._yielding_digests
         return is_expected and not self._ours_ranks_below(digest, theirs_is_used=False)
 
     def should_yield_to(self, theirs: Ring, sender: PeerName) -> bool:
-        """Whether this ring wins, and the rest of our group will adopt it too."""
+        """Whether ``theirs`` wins against our ring, and the rest of our group will adopt it too."""
         digest = seed_digest(theirs)
         follows_owner = sender in self._owned.ring.owners and sender not in self._owners_without_ring
         may_yield_first = digest in self._accepted_digests or self._use() is Use.UNUSED
         return (follows_owner or may_yield_first) and self._ours_ranks_below(digest, not theirs.is_unused)
 
     def yield_to(self, theirs: Ring) -> None:
-        """Replace our ring with this ring."""
+        """Replace our ring with ``theirs``."""
         ours = self._owned.ring
         self._owned.adopt(theirs)
         for former in self._former_rings:
@@ -117,7 +122,9 @@ class UnusedRing:
     # --- whether our ring is used
 
     def publish_first_use(self) -> bool:
-        """Update the ring's free counts immediately if they show no use, because other hosts judge by them.
+        """After the first allocation, correct our free counts in the ring without the usual delay.
+
+        Other hosts tell from these counts whether the ring is used.
 
         Returns whether the ring has changed.
         """

@@ -1,6 +1,7 @@
 """Encodes and decodes address messages in Weave Net's format.
 
-Gossip and broadcasts contain a State. Unicasts begin with a byte for their kind; kinds from 0x80 on are
+tulle uses this format with all peers. It is Go's ``gob`` encoding, whose types are declared first below.
+Gossip and broadcasts contain a ``State``. Unicasts begin with a byte for their kind; kinds from 0x80 on are
 only for tulle peers. Functions that decode raise BadMessage and nothing else.
 """
 
@@ -19,12 +20,12 @@ from tulle.mesh.wire_protocol.weave import gob
 
 MAX_NICKNAMES = 1 << 14
 _NICKNAME_LENGTH = 255
-_USUAL_BYTES = 1 << 16
-"""Larger states are not cached, so that no peer can exhaust memory with them."""
+_MAX_CACHED_BYTES = 1 << 16
+"""The largest payload whose decoded state is cached, so that no peer can exhaust memory through the cache."""
 _U32 = 0xFFFF_FFFF
 
 MAX_IN_USE = 1 << 12
-"""Addresses in one InUse message. Further addresses are requested later."""
+"""Maximum number of addresses in an ``InUse`` message. The sender requests further addresses later."""
 
 _NAME_SLICE = gob.Slice(gob.UINT, "[]mesh.PeerName")
 _NODE = gob.Struct("", (("Name", gob.UINT), ("UID", gob.UINT)))
@@ -85,7 +86,7 @@ class PieceRequest(msgspec.Struct, frozen=True):
 
 
 class PieceGrant(msgspec.Struct, frozen=True):
-    """The response to a ``PieceRequest``, unless that is ``SpaceDenied``."""
+    """The positive response to a ``PieceRequest``. The negative response is ``SpaceDenied``."""
 
     piece: Range
 
@@ -118,6 +119,7 @@ class UnknownKind(msgspec.Struct, frozen=True):
 Direct = SpaceRequest | RingUpdate | SpaceDenied | InUse | BlockRequest | PieceRequest | PieceGrant
 
 _IN_USE, _BLOCK_REQUEST, _PIECE_REQUEST, _PIECE_GRANT = 0x80, 0x81, 0x82, 0x83
+# The messages that contain only a range, by their first byte. Kind 1 is ``RingUpdate``.
 _WITH_RANGE: dict[int, Callable[[Range], Direct]] = {
     0: SpaceRequest,
     2: SpaceDenied,
@@ -134,7 +136,7 @@ def encode_state(state: State, me: PeerName, wall: float) -> bytes:
 
 def decode_state(payload: bytes) -> State:
     """Decode a payload of gossip. Results are cached, because several neighbours send the same bytes."""
-    return _decode_state(payload) if len(payload) <= _USUAL_BYTES else _decode_state.__wrapped__(payload)
+    return _decode_state(payload) if len(payload) <= _MAX_CACHED_BYTES else _decode_state.__wrapped__(payload)
 
 
 @lru_cache(maxsize=64)
