@@ -1,4 +1,9 @@
-"""Parses addresses of containers: ``[ip:]<cidr> | net:<cidr> | net:default``."""
+"""Parses the arguments in which users request a container's address.
+
+10.2.1.1/24, ip:10.2.1.1/24    exactly this address
+net:10.2.1.0/24                any free address of this subnet
+net:default                    any free address of the default subnet
+"""
 
 import re
 from dataclasses import dataclass

@@ -1,14 +1,18 @@
 """Allocates addresses on isolated networks, without messages between hosts.
 
-A host that owns addresses of the reserve may allocate the corresponding addresses of a network. It allocates
-both, so the ownership of the shared range keeps the network's addresses unique too. For 10.9.0.0/20:
+IPAM's ring records owners only for the shared network's address range, the *shared range*. An isolated
+network has no ring of its own. Instead, its addresses are mapped to addresses in the reserve, their
+*stand-ins*. A host allocates an address together with a stand-in that it owns, so the ring keeps the
+network's addresses unique too. For example, the subnet 10.9.0.0/20 has these parts:
 
     10.9.0.0/22    for the Docker Engine that created the network, and for addresses that users choose
     10.9.4.0/22    ``Shares``: each address stands for a piece of 32 addresses, and these cover the reserve
     10.9.8.0/21    ``Window``: each address stands for one address, in one /21 of the reserve
 
-Hosts allocate from the window. A host that owns nothing in that part of the reserve allocates its shares. So
-each side of a partition has addresses for every network. Docker allocates the lowest addresses first.
+Hosts normally allocate from the window. But the window maps to only a part of the reserve, in which a host
+may own nothing. Such a host allocates from the shares instead, whose pieces cover the whole reserve. So each
+side of a partition has addresses for every network. Docker's part is the lowest, because Docker allocates the
+lowest addresses first.
 
 A network with an ``ip_range`` divides that range in the same way, instead of its subnet (``Network.pool``).
 """
@@ -23,7 +27,7 @@ from tulle.ipam.ring import Range
 from tulle.networks.network import Network, number_of
 
 MAX_BITS = 15
-"""The size of the reserve, as a power of two: half of the largest subnet of a network."""
+"""The reserve has at most 2**MAX_BITS addresses: half of a /16, the largest subnet of a network."""
 
 MIN_PIECE_SIZE = 16
 """Minimum number of addresses of the reserve that represent one address in ``Shares``."""
@@ -39,19 +43,18 @@ def reserve_of(allocation_range: IPv4Network) -> IPv4Network:
 
 
 class Window(msgspec.Struct, frozen=True):
-    """Maps the network's addresses from ``first`` on, one to one, to the subnet ``ring`` of the shared range,
-    whose ownership IPAM's ring records."""
+    """Maps addresses in the upper half of a network's subnet, one to one, to their stand-ins."""
 
     network: Network
-    ring: IPv4Network
-    first: int
+    ring: IPv4Network  # the stand-ins: a subnet of the shared range, whose owners IPAM's ring records
+    first: int  # the address of the network that corresponds to the first address of ``ring``
 
     @classmethod
     def of(cls, network: Network, allocation_range: IPv4Network) -> Window:
         """The window of a network. Small networks use different parts of the reserve, so that they do not
         compete for addresses.
 
-        If the subnet is a part of the shared range, each address represents itself.
+        If the network's subnet is a part of the shared range, each address is its own stand-in.
         """
         if network.range.subnet_of(allocation_range):
             return cls(network, network.range, int(network.range.network_address))
@@ -62,7 +65,7 @@ class Window(msgspec.Struct, frozen=True):
         return cls(network, _nth_subnet(reserve, index, size), int(network.pool.network_address) + half)
 
     def contains(self, address: IPv4Address) -> bool:
-        """Whether this address of the network is in the window, whose first and last are not used."""
+        """Whether this address of the network is in the window, except at either end."""
         return self.first < int(address) < self.first + self.ring.num_addresses - 1
 
     def in_ring(self, address: IPv4Address) -> IPv4Interface:
@@ -81,14 +84,15 @@ class Shares(msgspec.Struct, frozen=True):
     by a *piece* of the reserve.
 
     The pieces have the same size and cover the whole reserve. A host that owns a whole piece may allocate the
-    address, and holds any address of the piece meanwhile. So no other host can own the whole piece, and
-    networks do not compete for pieces. A subnet inside the shared range has no shares.
+    piece's address on the network. As the stand-in, it also allocates one arbitrary address of the piece.
+    That keeps any other host from getting the whole piece, and leaves the rest of the piece as stand-ins for
+    other networks. A subnet inside the shared range has no shares.
     """
 
     network: Network
     reserve: IPv4Network
-    first: int
-    count: int
+    first: int  # the address of the network that the first piece represents
+    count: int  # the number of pieces, and so of addresses
 
     @classmethod
     def of(cls, network: Network, allocation_range: IPv4Network) -> Shares:
@@ -131,8 +135,9 @@ def _nth_subnet(parent: IPv4Network, index: int, size: int) -> IPv4Network:
 def stand_ins(
     network: Network, allocation_range: IPv4Network, held: Iterable[IPv4Interface]
 ) -> set[IPv4Interface]:
-    """Among the addresses ``held`` by one container: the addresses of the reserve that it holds only because
-    they represent its addresses on this network.
+    """Find the stand-ins among the addresses ``held`` by one container.
+
+    These are the addresses of the reserve that it holds only to represent its addresses on this network.
     """
     held = list(held)
     window, shares = Window.of(network, allocation_range), Shares.of(network, allocation_range)

@@ -1,23 +1,23 @@
-"""The gossip channel for isolated networks.
+"""The gossip channel that tells all hosts which isolated networks exist.
 
-Creating and removing a network increase its version, and the higher version is valid. Of two equal versions,
-the version in which the network exists is valid. If a network was removed, for example on the other side of a
-partition, a host with containers on it creates it again, so running containers stay connected.
+A network is immutable: its *body* is its encoded definition, and its id is a digest of the body. The channel
+has an ``Entry`` for each id, which says whether the network exists or was removed (a tombstone).
 
-A version belongs to one network. A *generation* orders different networks with the same name.
+Creating and removing a network increase the entry's version, and the higher version wins. At equal versions,
+existence wins over removal. A new network begins above all versions that its host knows (a Lamport clock). So
+it outranks an old tombstone with the same id, even if its host has joined later and lacks that tombstone. If
+a host has running containers on a network that was removed, for example on the other side of a partition, it
+creates the network again, so the containers stay connected.
 
-A created network begins above all versions that its host knows (a Lamport clock). So it outranks an old
-tombstone of the same network, even if its host has joined later and lacks that tombstone.
+Different networks can collide in three ways:
 
-A network is immutable: its *body* is its encoded definition, and its id a digest of that. A *transient*
-network was created by an ephemeral host, and goes away with such hosts.
+- The same name, after a change of the definition or a partition. The network with the highest
+  ``Network.generation``, and then the lowest id, owns the name. Versions play no part in this.
+- The same network number, which is derived from the id (``mac_address``). The network with the higher id gets
+  another number. All hosts choose the same one, and it does not change afterwards (``Entry.renumbered``).
+- Overlapping subnets. Such networks are *rivals*, and both continue to exist.
 
-Each network has a number (``mac_address``). The number follows from the id. If two networks have the same
-number, the network with the higher id gets another number. All hosts choose the same number, and it does not
-change afterwards (``Entry.renumbered``).
-
-Two networks can have one name, after a change or a partition. The latest generation, then the lowest id, owns
-the name. *Rivals* are networks whose subnets overlap.
+A *transient* network was created by an ephemeral host, and goes away with such hosts.
 
 Another channel has the networks and addresses that each host uses (``host_advertisements``).
 """
@@ -45,10 +45,13 @@ from tulle.networks.subnets import SubnetPool, choose_subnet, rivals
 
 FORMAT = 1
 MAX_NETWORKS = 4096
+"""With this many networks, a host refuses to create another."""
 MAX_RECEIVED = 65_536
-"""Maximum number of networks that exist on all hosts together, for example after a partition."""
+"""Maximum number of networks accepted from gossip. After a partition, there may be over ``MAX_NETWORKS``."""
 MAX_REMOVED = 8192
-"""Maximum number of tombstones. A host that was disconnected during more removals restores its networks."""
+"""Maximum number of tombstones. If a host is disconnected during more removals than this, it may bring
+removed networks back when it returns.
+"""
 MAX_CLOCK = 1 << 31
 """The Lamport clock ignores versions from here on, which no host reaches by counting. Otherwise one bogus
 version would leave new networks no room for changes."""
@@ -58,23 +61,23 @@ PER_MESSAGE = 512
 """Maximum number of networks in one message."""
 
 EXISTS, REMOVED = 0, LAST_TIME
-"""The values of ``Entry.removed``. A removal that 0.5 stored has its Unix time instead."""
+"""The values of ``Entry.removed``. In records of tulle 0.5, that field has the Unix time of the removal."""
 
 
 class Entry(msgspec.Struct, frozen=True, array_like=True):
-    """A version of a network."""
+    """What is gossiped and stored about one network: its definition, and whether it exists."""
 
     body: bytes
     version: int
     removed: int = EXISTS  # or ``REMOVED``
     renumbered: int = 0
-    """How many numbers it has skipped, because other networks had them. A merge keeps the maximum."""
+    """How many network numbers it has skipped, because other networks had them. A merge keeps the maximum."""
     pruned: bool = False
-    """It was removed as unused, not by name, so a host that needs it creates it again."""
+    """The network was removed as unused, not by name. A host that turns out to need it creates it again."""
 
     @property
     def order(self) -> tuple[int, bool, bool]:
-        """The entry with the greatest order is valid."""
+        """The sort key among entries of one network: the greatest wins."""
         return self.version, not self.removed, self.pruned
 
     def merged(self, other: Entry) -> Entry:
@@ -97,10 +100,10 @@ class Message(msgspec.Struct, frozen=True, array_like=True):
 class NetworkChannel:
     """The gossip channel "tulle-networks".
 
-    ``entries`` and ``needs`` are the stored records.
+    ``entries`` and ``needs`` are the records that were stored before a restart.
 
-    ``shared_range``: the subnets of new networks are outside of it, unless users choose them. Inside it, one
-    host may own all addresses of a network.
+    ``shared_range`` is the address range of the shared network. Automatically chosen subnets avoid it,
+    because inside it a single host might own all addresses of the new network.
     """
 
     name = "tulle-networks"
@@ -139,7 +142,7 @@ class NetworkChannel:
     def create(self, wanted: Network, now: Instant) -> Network:
         """Create a network, and choose its subnet if it has none. Raises UserError."""
         existing = self.find(wanted.name)
-        # A network that an engine has created exists there already, so it may share a name.
+        # A network that an engine has created exists in that engine already, so a duplicate name is accepted.
         if existing is not None and not wanted.engine and wanted.generation <= existing.generation:
             raise UserError(f"there is a network {wanted.name} already ({existing.subnet})", 409)
         if len(self.live) >= MAX_NETWORKS:
@@ -159,7 +162,7 @@ class NetworkChannel:
             raise UserError(
                 f"the network {network.name} is in use on {len(users)} host(s); stop its containers", 409
             )
-        if self.owns_name(network):  # otherwise an earlier definition would take its place
+        if self.owns_name(network):  # also remove its earlier definitions, or one would inherit the name
             for other in self.shadowed():
                 if other.name == network.name and other.generation < network.generation:
                     self._publish(other.id, other.body, REMOVED)
@@ -180,7 +183,8 @@ class NetworkChannel:
     def advertise(self, source: str, used: Network | None, facts: Iterable[Fact]) -> bool:
         """Publish what a container or another source here uses: see ``HostAdvertisements.advertise``.
 
-        If its network ``used`` was removed elsewhere, it is created again.
+        ``used`` is the source's network. If another host has removed that network, it is created again.
+        Returns whether anything has changed.
         """
         is_news = self.hosts.advertise(source, facts)
         if used is not None and used.isolated and used.id not in self.live:
@@ -190,12 +194,15 @@ class NetworkChannel:
 
     @property
     def generation(self) -> tuple[int, ...]:
-        """Counters that change with anything that the daemon must react to; unrelated to
-        ``Network.generation``.
+        """Change counters: the daemon compares them to notice anything that it must react to.
 
-        They cover the networks, other hosts' routes, their addresses on networks where an engine here
-        allocates, and their interface names. Which hosts use a network counts only while there are rivals or
-        duplicate names.
+        They are unrelated to ``Network.generation``, and count the changes of:
+
+        1. the networks,
+        2. other hosts' routes,
+        3. other hosts' addresses, on the networks where an engine of this host allocates,
+        4. other hosts' interface names (``has_legacy_names``),
+        5. which hosts use each network, but only while there are rivals or duplicate names.
         """
         changes, has_conflicts = self.hosts.changes, bool(self._overlapping) or self._has_duplicate_names
         users = changes[Topic.NETWORK_USE] + self.needs.changes if has_conflicts else 0
@@ -267,15 +274,17 @@ class NetworkChannel:
         return self.live.get(name) or self._by_name.get(name)
 
     def live_or_pruned(self, ident: str) -> Network | None:
+        """The network with this id, if it exists or was removed only as unused."""
         entry = self._latest(ident)
         return parse_body(entry.body) if entry is not None and (entry.pruned or not entry.removed) else None
 
     def live_or_removed(self, ident: str) -> Network | None:
+        """The network with this id, if it exists or still has a tombstone."""
         entry = self._latest(ident)
         return parse_body(entry.body) if entry is not None else None
 
     def owns_name(self, network: Network) -> bool:
-        """Whether all hosts find this network by its name, which several networks can have."""
+        """Whether this network's name refers to it, and not to another network with the same name."""
         return self.find(network.name) == network
 
     def shadowed(self) -> list[Network]:
@@ -289,18 +298,17 @@ class NetworkChannel:
         return latest is not None and latest.generation > network.generation
 
     def is_transient(self, network: Network) -> bool:
-        """Whether an ephemeral host's engine has created a network, and the entry still has its first
-        version.
+        """Whether an ephemeral host's engine has created the network, and no host has made it permanent.
 
-        A permanent host raises the version when it uses the network (``make_permanent``), and so does any
-        host that restores it. The version is the marker because hosts with tulle 0.9 would drop a new field.
+        A network is transient only while its entry has the first version. A permanent host raises the version
+        when it uses the network (``make_permanent``), and so does any host that restores it. The version is
+        the marker because hosts with tulle 0.9 would drop a new field.
         """
         entry = self._entries.get(network.id)
         return TRANSIENT in network.labels and entry is not None and entry.version == next_version(0)
 
     def foreign_hosts(self, network: Network) -> Set[PeerName]:
-        """The hosts without containers on this network, but with containers on another network with the same
-        subnet.
+        """The hosts that run containers on a rival of this network, but none on this network.
 
         Docker engines choose subnets independently, so the subnets of two networks can overlap.
         """
@@ -320,6 +328,7 @@ class NetworkChannel:
 
     @property
     def _overlapping(self) -> Mapping[str, list[Network]]:
+        """The rivals of each network that has any, by id."""
         if self._rivals is None:
             self._rivals = rivals(self.live.values())
         return self._rivals

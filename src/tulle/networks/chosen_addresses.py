@@ -1,10 +1,12 @@
-"""Reads the addresses that users choose in a container engine.
+"""Validates the IP and MAC addresses that users choose in a container engine, as with ``--ip``.
 
-After ``podman network reload``, Podman asks in the same way for all addresses that a container had
+Some addresses cannot be chosen, because they *follow* from the IPv4 address: tulle derives them from it. A
+container's IPv6 address is a fixed prefix and its IPv4 address. On an isolated network, its MAC address is
+derived from the network and its IPv4 address.
+
+A request for exactly such a derived address is accepted, because it need not come from a user. After
+``podman network reload``, Podman requests all addresses that a container had, as if a user had chosen them
 (``reloadContainerNetwork`` in Podman 5.8's libpod/networking_common.go).
-
-An address *follows* from another if tulle derives it: a container's IPv6 address is a fixed prefix and its
-IPv4 address. On an isolated network, its MAC address is derived from the network and its IPv4 address.
 """
 
 import re
@@ -43,12 +45,11 @@ def chosen_addresses(given: Sequence[AddressSpec | str], subnet: IPv4Network | N
 
 
 def chosen_mac(mac: str, network: Network, following: Collection[str]) -> str | None:
-    """The MAC address that a container gets; None: the MAC address that follows from its address. Raises
-    UserError.
+    """Validate a requested MAC address. Returns it, or None if tulle assigns the address. Raises UserError.
 
-    ``following``: the MAC addresses that follow from its addresses on an isolated network, and the MAC
-    addresses that tulle gave running containers. A tool that recreates a container repeats the former
-    container's MAC address, which is not a user's choice.
+    A tool that recreates a container requests the previous container's MAC address, which is not a user's
+    choice. So a request is ignored if it has tulle's prefix, or is among ``following``: the container's
+    default MAC address, and the MAC addresses that tulle has given to running containers.
     """
     mac = mac.lower()
     ours = (PREFIX, SHARED_PREFIX) if network.isolated else (PREFIX,)
@@ -59,7 +60,7 @@ def chosen_mac(mac: str, network: Network, following: Collection[str]) -> str | 
             f"the MAC address of a container on the network {network.name} tells its network, so it cannot be"
             " chosen; leave out --mac-address"
         )
-    if not _MAC.match(mac) or int(mac[:2], 16) & 1:
+    if not _MAC.match(mac) or int(mac[:2], 16) & 1:  # that bit marks a multicast address
         raise UserError(
             f"{mac[:40]!r} cannot be the MAC address of a container; choose one like 02:00:00:00:00:07"
         )

@@ -31,19 +31,21 @@ CLIENT = "tulle:client:"
 DOCKER_HOLDER = "docker:"
 """The prefix of the ids that hold addresses of Docker's IPAM driver, whose calls name no container."""
 MIN_ID_PREFIX = 4
-"""One id in 256 begins with "db", and a service of that name has no DNS record while it is stopped."""
+"""The shortest prefix of a container id that selects the container. With a lower limit, names would be
+mistaken for ids: one id in 256 begins with "db", and a service "db" has no DNS record while it is stopped.
+"""
 
 
 @dataclass(frozen=True, slots=True)
 class ContainerRef:
     """A container as the user specified it.
 
-    ``id``: the key for its addresses and names. Only ``netns:NAME`` and its path in /run/netns give the same
-    id; other forms give different ids for one container. ``netns_path``: the path of its network namespace.
-    ``hostname``: its default name; None: it has none.
+    ``id``: the key for its addresses and DNS names. ``netns:NAME`` and ``/run/netns/NAME`` give the same id,
+    but any other two forms give different ids, even for the same container. ``netns_path``: the path of its
+    network namespace. ``hostname``: its default DNS name; None: it has none.
 
-    For a container of an engine, ``netns_path`` is empty, and ``id`` is its name, its id or a prefix of its
-    id. Only the engine knows more.
+    For a container of an engine such as Docker, ``netns_path`` is empty, and ``id`` is what the user typed: a
+    name, an id or a prefix of an id. The engine must be asked to resolve it.
     """
 
     id: str
@@ -76,7 +78,7 @@ def namespace_name(container_id: str) -> str | None:
 
 
 _MAX_PATH = 1000
-"""Longer ids of containers are not valid in DNS records of other hosts."""
+"""The path becomes a part of the container's id, and other hosts reject DNS records with longer ids."""
 
 
 def parse_container(text: str) -> ContainerRef:

@@ -1,11 +1,11 @@
 """Compares the network that a user asks for with an existing or removed network of that name.
 
-A setting that the user gave must never be dropped because the name exists already: ``differences`` finds such
-settings.
+A setting that the user gave must never be silently ignored just because the network exists already:
+``differences`` finds such settings.
 
-Docker Compose labels each network with its project, and with a *digest* of its definition in the file. A
-changed Compose network replaces the existing one, as its next ``generation``. Any other difference is
-refused.
+Docker Compose labels each network with its project, and with a *digest* of its definition in the file. If
+both networks come from Compose, the changed definition replaces the existing network, as its next
+``generation``. In all other cases, a request with different settings is refused.
 """
 
 from collections.abc import Container, Mapping, Sequence
@@ -35,7 +35,9 @@ def is_same_file(wanted: Network, existing: Network) -> bool:
 
 
 def is_same_command(wanted: Network, former: Network, automatic_lengths: Container[int]) -> bool:
-    """Whether a removed network is requested again: they differ only in what an engine or tulle chose.
+    """Whether ``wanted`` repeats the command that created the removed network ``former``.
+
+    The two may differ only in what an engine or tulle chose.
 
     ``automatic_lengths``: the prefix lengths of automatically chosen subnets; empty if the user has specified
     the subnet.
@@ -47,8 +49,11 @@ def is_same_command(wanted: Network, former: Network, automatic_lengths: Contain
 
 
 def are_twins(network: Network, other: Network) -> bool:
-    """Whether two networks of one name have equal settings, and are two only because a host has kept Docker's
-    choice of subnet and allocator without the other hosts' confirmation, as in a partition."""
+    """Whether two networks of one name are duplicates that can be merged.
+
+    Their settings are equal. They are two networks only because a host has kept Docker's choice of subnet and
+    allocator without the other hosts' confirmation, as happens in a partition.
+    """
     return (
         (UNCONFIRMED in network.labels or UNCONFIRMED in other.labels)
         # An ephemeral host labels each network that it creates with a random value.
@@ -59,7 +64,7 @@ def are_twins(network: Network, other: Network) -> bool:
 
 
 def check_change(wanted: Network, existing: Network, changed: Sequence[str]) -> None:
-    """Raise UserError unless a definition may replace the existing network."""
+    """Raise UserError unless ``wanted`` may replace ``existing``. ``changed`` are their ``differences``."""
     if is_redefinition(wanted, existing):
         return
     conflict = f"exists on other hosts with other settings ({', '.join(changed)})"
@@ -78,17 +83,18 @@ def is_redefinition(wanted: Network, existing: Network) -> bool:
 
 
 def compose_digest(network: Network) -> str | None:
-    """The digest in a network's Compose label, if any. Compose creates the network again at each ``up`` until
-    the local engine shows it with the digest of the file.
+    """The digest in a network's Compose label, if any. At each ``up``, Compose recreates a network whose
+    digest in the local engine differs from the digest of the file.
     """
     return network.labels.get(_HASH)
 
 
 def differences(wanted: Network, existing: Network, subnet_is_chosen: bool) -> list[str]:
-    """The settings of ``wanted`` that ``existing`` lacks.
+    """List the settings in which ``wanted`` differs from ``existing``, by the names of their options.
 
-    A command without options stands for the existing network. In a Compose file, defaults are compared as
-    well.
+    A command accepts the existing value of each option that it leaves at the default. A Compose file
+    describes the network completely, so its defaults are compared as well. ``subnet_is_chosen``: the user has
+    specified the subnet.
     """
     is_compose = is_redefinition(wanted, existing)
     defaults, theirs = _settings(Network(name=wanted.name, subnet=wanted.subnet)), _settings(existing)
@@ -105,7 +111,7 @@ def differences(wanted: Network, existing: Network, subnet_is_chosen: bool) -> l
         found.append("--subnet")
     if wanted.engine_ipv6_subnet != existing.engine_ipv6_subnet and _file_changed(wanted, existing):
         found.append("IPv6 --subnet")
-    # A stored network may lack its range, so a missing one alone is no difference.
+    # An existing network may have been stored without its --ip-range, so a missing range is no difference.
     range_is_comparable = existing.ip_range is not None and (is_compose or wanted.ip_range is not None)
     if wanted.ip_range != existing.ip_range and (range_is_comparable or _file_changed(wanted, existing)):
         found.append("--ip-range")

@@ -2,11 +2,14 @@
 
 Docker chooses the subnet of a new network before it calls the driver (``Controller.NewNetwork`` in moby 28's
 libnetwork, from ``localScopeDefaultNetworks``), and each subnet that any host uses is reserved on all hosts.
-Docker has 15 large subnets (/16) and 16 small ones (/20). When at most 16 are free, they are *scarce*, and
-the small subnets are left to each host: its bridges may have the same ones as the bridges of other hosts, and
-a tulle network that Docker has put there is created again with a subnet that tulle chooses.
+So the whole cluster shares Docker's 15 large subnets (/16) and 16 small subnets (/20).
 
-That changes the network's Docker ID, which some tools keep, so it is done only when subnets are scarce.
+When at most 16 subnets are free, they are *scarce*. tulle then leaves the small subnets to the hosts' own
+bridge networks: it stops reserving them, so bridges on different hosts may have the same subnet. If Docker
+chooses a small subnet for a tulle network, tulle creates the network again with another subnet.
+
+Creating it again changes the network's Docker ID, which some tools keep, so it is done only when subnets are
+scarce.
 """
 
 from bisect import bisect_left, bisect_right
@@ -22,18 +25,22 @@ _FIRSTS = [int(subnet.network_address) for subnet in DOCKER]
 _LASTS = [int(subnet.broadcast_address) for subnet in DOCKER]
 
 MIN_FREE = 2
-"""With fewer free subnets, a host reserves none for other hosts' routes. One of the two is a spare for the
-time until a new route is noticed."""
+"""If Docker would have fewer free subnets than this, a host stops reserving the routes of other hosts. One of
+the two subnets is a spare, for the time until a new route is noticed.
+"""
 
 MAX_HELD = len(DOCKER) - MIN_FREE - 3
-"""If tulle networks hold more, new networks may fail: ``docker0``, ``docker_gwbridge`` and a LAN take one
-subnet each. Networks with subnets that users chose can hold that many."""
+"""If tulle networks hold more of Docker's subnets than this, creating a network may fail. The 3 are for
+``docker0``, ``docker_gwbridge`` and a LAN. Networks with subnets that users chose can reach this limit.
+"""
 
 GWBRIDGE = "docker_gwbridge"
 """The network and the bridge through which Docker publishes the ports of containers on tulle networks."""
 GWBRIDGE_SUBNETS = IPv4Network("172.16.212.0/22"), IPv4Network("10.213.212.0/22")
-"""Outside of ``DOCKER``, rarely chosen, and enough for the 1,023 ports of a bridge. Servers and firewalls
-expect Docker's proxy at a private address, often in 172.16.0.0/12."""
+"""The candidates for the subnet of ``GWBRIDGE``. They are outside of ``DOCKER``, rarely chosen, and large
+enough for the 1,023 ports of a bridge. They are private because servers and firewalls expect Docker's proxy
+at a private address, often in 172.16.0.0/12.
+"""
 
 
 def gwbridge_subnet(taken: Iterable[IPv4Network]) -> IPv4Network | None:
@@ -58,14 +65,18 @@ def count_free(taken: Iterable[IPv4Network]) -> int:
 
 
 def is_left_to_hosts(subnet: IPv4Network, taken: Iterable[IPv4Network]) -> bool:
-    """Whether a tulle network must not keep a subnet that Docker chose. ``taken``: in use on any host."""
+    """Whether this is a small subnet and subnets are scarce, so that a tulle network must not keep it.
+
+    ``taken``: the subnets in use on any host.
+    """
     return subnet in _SMALL and _are_scarce(taken)
 
 
 def may_borrow(subnet: IPv4Network, taken: Set[IPv4Network], routes_elsewhere: Set[IPv4Network]) -> bool:
     """Whether a network that must keep its Docker ID may have a subnet that ``is_left_to_hosts``.
 
-    All hosts lose that subnet, so half of the small subnets must stay free.
+    No host can use that subnet for a bridge afterwards. So more than 8 subnets must be free, and no other
+    host may have a route to it.
     """
     return count_free(taken) > len(_SMALL) // 2 and not any(map(subnet.overlaps, routes_elsewhere))
 
@@ -73,7 +84,11 @@ def may_borrow(subnet: IPv4Network, taken: Set[IPv4Network], routes_elsewhere: S
 def to_reserve(
     networks: Set[IPv4Network], routes: Set[IPv4Network], own_routes: Set[IPv4Network]
 ) -> Set[IPv4Network]:
-    """What Docker on a host should avoid, of the subnets of tulle ``networks`` and all hosts' ``routes``."""
+    """The subnets that Docker on this host should avoid.
+
+    ``networks``: the subnets of tulle networks. ``routes``: the routes of all hosts. ``own_routes``: the
+    routes of this host.
+    """
     if not _are_scarce(networks | routes):
         return networks | routes
     # Leave the small subnets to each host. If Docker would still have too few, reserve no routes at all.

@@ -1,7 +1,7 @@
 """The endpoints of this host: containers on networks.
 
 ``Endpoints`` is the only list of them. Each update returns a ``Change``, and the anti-spoofing checks, DNS
-and gossip process only that. So the cost of an update does not grow with the list.
+and gossip process only that change. So the cost of an update does not grow with the list.
 
 An endpoint has several ids:
 
@@ -28,7 +28,7 @@ from tulle.networks.network import SHARED, Network
 
 @dataclass(frozen=True, slots=True)
 class Engine:
-    """How a kind of container differs from others."""
+    """The properties in which the containers of one engine differ from other containers."""
 
     name: str  # stored with each endpoint
     moves_interface: bool = False  # the engine, not tulle, moves the interface into the container
@@ -68,10 +68,11 @@ def id_in(plugin_attachment: str) -> RuntimeId:
 class Container:
     """A container that exists, or existed a moment ago.
 
-    ``id`` is Docker's id for an attached Docker container, and empty for Docker's network driver, which is
-    not told it. For other containers it follows from the network namespace. ``namespace`` is the unique id of
-    its network namespace; empty until it is known. ``reference`` is the name or file of that namespace; empty
-    until the engine has reported it. ``name`` is what the engine calls it, if that runs a plugin.
+    - ``id``: Docker's id for an attached Docker container. Empty for Docker's network driver, because Docker
+      does not tell the driver. For other containers, it is derived from the network namespace.
+    - ``namespace``: the unique id of its network namespace; empty until it is known.
+    - ``reference``: the name or file of that namespace; empty until the engine has reported it.
+    - ``name``: the container's name in its engine, if that engine calls a tulle plugin.
     """
 
     id: AttachmentId
@@ -86,7 +87,7 @@ class Container:
         return self.name or (self.id[:12] if has_engine_id else self.reference)
 
     def may_share(self, other: Container) -> bool:
-        """Whether both can be in one network namespace, whose id may not be known yet."""
+        """Whether both may be in the same network namespace: its id is equal, or one id is not known yet."""
         return "" in (self.namespace, other.namespace) or self.namespace == other.namespace
 
 
@@ -105,7 +106,7 @@ class Endpoint:
     engine_key: str = ""  # see the module's docstring
     ipv6: bool = False  # it also has the IPv6 addresses that follow from ``addresses``
     has_egress: bool = False  # its IPv6 default route points to this host, or will. Not stored
-    requests_ipv6: bool | None = None  # its Docker network's wish; None: ``network`` decides. Not stored
+    requests_ipv6: bool | None = None  # set by its Docker network; None: ``network`` decides. Not stored
 
     @property
     def ipv6_addresses(self) -> tuple[IPv6Interface, ...]:
@@ -123,17 +124,20 @@ class Endpoint:
 
     @property
     def docker_network_id(self) -> str:
-        """Docker's id of its network; "" unless Docker's driver has connected it."""
+        """Docker's id of the endpoint's network; "" unless Docker's driver has created the endpoint."""
         return self.engine_key if self.engine.moves_interface else ""
 
     @property
     def plugin_attachment(self) -> str:
-        """Its container's id in CNI or Podman, even if a user has attached it; "" for other containers."""
+        """The container's id in CNI or Podman, possibly with a ``COPY`` suffix; "" for other containers.
+
+        It is also set if a user has attached such a container by a command.
+        """
         return "" if self.engine.moves_interface else self.engine_key
 
     @property
     def engine_id(self) -> RuntimeId:
-        """The id of its container in the engine whose plugin connected it; "" for others."""
+        """The container's id in CNI or Podman, if their plugin has created the endpoint; otherwise ""."""
         return id_in(self.plugin_attachment if self.engine.routed else "")  # CNI and Podman are routed
 
     @property
@@ -165,7 +169,7 @@ class Change(msgspec.Struct, frozen=True):
 
 
 class Endpoints:
-    """Indexed by veth, address, container and network, so a look-up takes constant time."""
+    """All endpoints, indexed by veth, address, container and network, so a look-up takes constant time."""
 
     def __init__(self) -> None:
         self._by_veth: dict[str, Endpoint] = {}
@@ -228,6 +232,7 @@ class Endpoints:
         return network_id in self._veths["network"]
 
     def networks(self) -> list[Network]:
+        """The isolated networks that have endpoints here."""
         used = [next(iter(veths)) for veths in self._veths["network"].values()]
         return [network for veth in used if (network := self._by_veth[veth].network) != SHARED]
 
@@ -243,6 +248,7 @@ class Endpoints:
 
 
 def _keys(endpoint: Endpoint) -> set[tuple[str, object]]:
+    """The index entries of an endpoint, as (index, value). A "place" is a namespace's id or its reference."""
     container = endpoint.container
     return {
         ("index", endpoint.index),

@@ -1,7 +1,8 @@
 """What each host advertises about its networks, container addresses and routes, and queries over all hosts.
 
-The functions build the facts that this host passes to ``advertise``. ``note_channel`` replicates them as
-*notes*, and ``HostAdvertisements`` tells from the notes which host uses a network or an address.
+Each function at the top builds a ``Fact``, and its docstring says what that fact states. This host passes its
+facts to ``advertise``, and ``note_channel`` gossips them as *notes*. ``HostAdvertisements`` reads the notes
+of all hosts, and tells which host uses a network or an address. ``note_numbers`` has the kinds of notes.
 """
 
 from collections import defaultdict
@@ -21,14 +22,20 @@ from tulle.networks.note_numbers import BLOCK_SIZE
 
 
 class AddressBlock(NamedTuple):
-    """A bit for each of 256 addresses, which is 1 for a container's address, and their prefix length."""
+    """The containers in a block of 256 addresses of the shared network.
+
+    ``bits`` has one bit for each address, which is 1 if a container has it. ``prefixlen`` is the longest
+    prefix length among these addresses.
+    """
 
     bits: bytes
     prefixlen: int
 
 
 class Topic(IntEnum):
-    """A kind of change that callers react to. The removal of a host affects only the last two."""
+    """A kind of change that callers react to. When a host's notes are dropped because it is gone, only
+    ``ENGINE_ADDRESSES`` and ``IPV6`` count that as a change.
+    """
 
     NETWORK_USE = auto()  # another host's networks with running containers, or its routes
     ROUTES = auto()  # another host's routes
@@ -79,12 +86,14 @@ def project_has(project: str, entry: str) -> Fact:
 
 
 class HostAdvertisements(NoteChannel):
-    """Typed queries over the notes of all hosts, and what has changed in their results."""
+    """Answers queries from the notes of all hosts, and tracks which results may have changed."""
 
     def __init__(self, me: PeerName) -> None:
         super().__init__(me)
         self.changes = dict.fromkeys(Topic, 0)
-        """Increases whenever a topic may have changed. Each caller compares with the last value it saw."""
+        """A counter for each topic, which increases whenever the topic may have changed. Each caller compares
+        it with the last value that it saw.
+        """
         self._engine_networks: frozenset[range] = frozenset()
         """For each network of ``set_engine_networks``: the numbers of the notes about its addresses."""
 
@@ -94,7 +103,7 @@ class HostAdvertisements(NoteChannel):
         self._changed_blocks: set[int] = set()  # since the last ``changed_blocks``
         self._changed_needs: set[PeerName] = set()  # since the last ``changed_needs``
         self._with_ipv6 = defaultdict[int, set[PeerName]](set)
-        """The hosts with a note about IPv6 for each block."""
+        """For each block's index, the hosts that have containers with IPv6 in that block."""
 
     # -- changes of the notes
 
@@ -147,7 +156,7 @@ class HostAdvertisements(NoteChannel):
         return self._hosts_listing(network.id, note_numbers.RUNNING)
 
     def with_containers(self, network: Network) -> list[PeerName]:
-        """The hosts that say ``has_containers_on``."""
+        """The hosts with running or stopped containers on a network (``has_containers_on``)."""
         return self._hosts_listing(network.id, note_numbers.WITH_CONTAINERS)
 
     def _hosts_listing(self, ident: str, kind: range) -> list[PeerName]:
@@ -160,7 +169,9 @@ class HostAdvertisements(NoteChannel):
         return peer in self._notes
 
     def networks_of(self, peer: PeerName) -> tuple[frozenset[str], frozenset[str]]:
-        """The IDs of the networks on which a host has running containers, and on which it has any."""
+        """The IDs of the networks on which a host has running containers, and of those on which it has
+        containers in any state.
+        """
         notes = self._notes.get(peer, {}).values()
         running, with_containers = (
             frozenset(entry for note in notes if note.number in kind for entry in note.entries)
@@ -169,7 +180,7 @@ class HostAdvertisements(NoteChannel):
         return running, with_containers
 
     def changed_needs(self) -> set[PeerName]:
-        """The other hosts with news for ``networks_of`` or ``routes_of`` since the last call."""
+        """The other hosts whose ``networks_of`` or ``routes_of`` may have changed since the last call."""
         changed, self._changed_needs = self._changed_needs, set()
         return changed
 
@@ -216,13 +227,13 @@ class HostAdvertisements(NoteChannel):
 
     def routes_elsewhere(self) -> set[IPv4Network]:
         """The ``routes`` of the other hosts."""
-        return set(map(IPv4Network, self._all_words_of_others(note_numbers.ROUTES)))
+        return set(map(IPv4Network, self._entries_of_others(note_numbers.ROUTES)))
 
     def legacy_networks(self) -> set[str]:
         """The ids of the networks with ``has_legacy_names`` on other hosts."""
-        return self._all_words_of_others(note_numbers.LEGACY_NAMES)
+        return self._entries_of_others(note_numbers.LEGACY_NAMES)
 
-    def _all_words_of_others(self, number: int) -> set[str]:
+    def _entries_of_others(self, number: int) -> set[str]:
         others = (notes for name, notes in self._notes.items() if name != self._me and number in notes)
         return {entry for notes in others for entry in notes[number].entries}
 

@@ -26,6 +26,7 @@ def with_prefix(address: IPv4Address) -> IPv6Address:
 
 
 def in_version(address: IPv4Address, version: int) -> IPv4Address | IPv6Address:
+    """A container's address in this IP version, 4 or 6, given its IPv4 address."""
     return address if version == 4 else with_prefix(address)
 
 

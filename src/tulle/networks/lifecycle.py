@@ -6,9 +6,9 @@ A Docker driver cannot refuse a removal: it only learns that the local engine ha
 
 - No host has containers on it: it is removed everywhere.
 - There are only stopped containers on connected hosts: a removal by name removes it everywhere. After any
-  other command it is kept, and this engine gets it again.
+  other command the network is kept, and tulle creates this engine's copy again.
 - A host has running containers on it, or had containers and is absent: it stays in the cluster. After a
-  removal by name only this engine lacks it; after any other command this engine gets it again.
+  removal by name, only this engine lacks the network. After any other command, tulle creates the copy again.
 """
 
 from collections.abc import Iterable
@@ -16,18 +16,26 @@ from enum import Enum, auto
 
 
 class Need(Enum):
+    """Why a host needs a network."""
+
     RUNNING = auto()
+    """The host has running containers on the network."""
     STOPPED = auto()
-    """All its containers on the network are stopped."""
+    """The host has containers on the network, and all are stopped."""
     ABSENT = auto()
-    """It had containers on the network when it was last connected. They may run by now."""
+    """The host is not connected, and had containers on the network when it last was. They may run by now."""
 
 
 class Removal(Enum):
+    """The command by which a user has removed an engine's copy of a network."""
+
     BY_NAME = auto()
+    """A command for this one network, such as `docker network rm`."""
     COMPOSE_DOWN = auto()
     UNCLEAR = auto()
-    """Of a Compose network, on a host that had no containers on it: `network rm`, `down` or `up`."""
+    """A Compose network was removed on a host that had no containers on it. The command may have been
+    `docker network rm`, `compose down` or `compose up`.
+    """
     PRUNE = auto()
 
 
@@ -45,7 +53,7 @@ class Outcome(Enum):
 def prevents(need: Need, removal: Removal) -> bool:
     """Whether this need keeps the network in the cluster despite this command.
 
-    As on a bridge, a user who names a network may take it from stopped containers.
+    As with Docker's bridge networks, stopped containers do not prevent a removal by name.
     """
     return need is not Need.STOPPED or removal is not Removal.BY_NAME
 

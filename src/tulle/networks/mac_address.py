@@ -1,10 +1,11 @@
 """MAC addresses that contain the number of a network.
 
-They consist of 76:6e, the number of the network, and the last two bytes of the container's IPv4 address. A
-container's host-side veth accepts only frames with its own MAC address, so each frame contains its network on
-its whole path. All other MAC addresses belong to the shared network, number 0.
+On an isolated network, a container's MAC address consists of 76:6e, the two bytes of the network number, and
+the last two bytes of the container's IPv4 address. The host-side veth accepts only frames with that source
+address, so every host on a frame's path can tell its network. All other MAC addresses belong to the shared
+network, number 0.
 
-tulle gives containers on the shared network addresses that begin with 76:6f, so that hosts can recognize
+On the shared network, the MAC addresses that tulle generates begin with 76:6f, so that hosts can recognize
 them.
 """
 
@@ -23,7 +24,7 @@ PREFIX = b"\x76\x6e"
 SHARED_PREFIX = b"\x76\x6f"
 
 MIN_PREFIX_LENGTH = 16
-"""The shortest prefix length of a subnet, so that all its MAC addresses are different."""
+"""A network's subnet is at most a /16, because a MAC address has only two bytes of the IPv4 address."""
 
 
 def mac_bytes(text: str) -> bytes:
@@ -40,8 +41,11 @@ def shared_mac(random_bytes: bytes) -> str:
 
 
 def could_be_dockers(mac: str) -> bool:
-    """Whether Docker may have generated it: from version 28 on, any locally administered unicast address
-    (``CreateEndpoint`` in moby 28's bridge driver calls ``GenerateRandomMAC``)."""
+    """Whether Docker may have generated this MAC address.
+
+    From version 28 on, it may generate any locally administered unicast address (``CreateEndpoint`` in moby
+    28's bridge driver calls ``GenerateRandomMAC``).
+    """
     return bool(re.fullmatch(r"[0-9a-f][26ae](:[0-9a-f]{2}){5}", mac.lower()))
 
 

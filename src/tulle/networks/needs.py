@@ -2,11 +2,11 @@
 
 A host needs the networks on which it has containers, running or stopped. It lists them in its advertisements
 (notes), but these disappear with its daemon while its containers keep running. So all hosts store the last
-needs of the others. These apply until the host returns, or is neither a member nor owns addresses: then it
-has left or was removed.
+needs of the others. The stored needs of an absent host apply until it returns. They are deleted when it has
+left or was removed, which shows in that it is not a member and owns no addresses.
 
-The host's private routes are stored with its needs, so that both sides of a partition avoid the same subnets,
-and so choose the same subnet for a new network.
+The host's private routes are stored with its needs, so that both sides of a partition avoid the same subnets.
+They then choose the same subnet for a new network.
 """
 
 import math
@@ -25,23 +25,22 @@ from tulle.networks.network import Network, is_id
 KIND = "network-needs"
 
 MAX_NEEDS = 4096
-"""Maximum number of stored needs of one host, which is the limit for creating networks."""
+"""Maximum number of stored needs of one host. It equals the number of networks that a host can create."""
 
 MAX_ROUTES = 64
 """Maximum number of stored routes of one host. The widest are kept, because they matter most."""
 
 NOTES_TIMEOUT = 5.0
-"""Seconds after which a host that has returned without notes is known to have none."""
+"""Seconds to wait for the notes of a host that has returned. After that, it is assumed to have none."""
 
 
 class HostNeeds(msgspec.Struct, frozen=True):
-    """The IDs of the networks on which a host has running containers, and only stopped containers, and the
-    subnets of its routes."""
+    """The stored record of what one host last advertised."""
 
     peer: PeerName
-    running: frozenset[str] = frozenset()
-    stopped: frozenset[str] = frozenset()
-    routes: frozenset[str] = frozenset()
+    running: frozenset[str] = frozenset()  # the IDs of the networks on which it has running containers
+    stopped: frozenset[str] = frozenset()  # the IDs of the networks on which it has only stopped containers
+    routes: frozenset[str] = frozenset()  # the subnets of its routes
 
 
 def _bounded(peer: PeerName, running: Set[str], stopped: Set[str], routes: Set[IPv4Network]) -> HostNeeds:
@@ -60,6 +59,8 @@ def restored_needs(records: Iterable[tuple[str, str, bytes]]) -> list[HostNeeds]
 
 
 class NetworkNeeds:
+    """Combines the current notes of connected hosts with the stored needs of absent hosts."""
+
     def __init__(self, me: PeerName, hosts: HostAdvertisements, stored: Iterable[HostNeeds] = ()) -> None:
         self._me, self._hosts = me, hosts
         self._last = {needs.peer: needs for needs in stored}  # what each other host advertised last
@@ -73,6 +74,7 @@ class NetworkNeeds:
         """Increases whenever the stored needs change."""
 
     def of(self, network: Network) -> dict[PeerName, Need]:
+        """The hosts that need this network, each with its reason."""
         needs = dict.fromkeys(self._hosts.with_containers(network), Need.STOPPED)
         needs |= dict.fromkeys(self._hosts.users(network), Need.RUNNING)
         for peer, last in self._last.items():
@@ -82,7 +84,7 @@ class NetworkNeeds:
         return needs
 
     def preventing(self, network: Network, removal: Removal = Removal.BY_NAME) -> dict[PeerName, Need]:
-        """The needs because of which a network outlasts a removal."""
+        """The hosts whose need keeps this network in the cluster despite this kind of removal."""
         return {peer: need for peer, need in self.of(network).items() if prevents(need, removal)}
 
     def is_needed_elsewhere(self, network: Network) -> bool:
@@ -125,6 +127,7 @@ class NetworkNeeds:
         return unsaved
 
     def tick(self, now: Instant) -> None:
+        """Stop waiting for the notes of returned hosts after ``NOTES_TIMEOUT``."""
         for peer in [peer for peer, deadline in self._awaited.items() if deadline <= now.mono]:
             self._read_notes(peer)
 

@@ -1,7 +1,7 @@
 """The definition of a container network: its name, subnet and options, which never change.
 
-The id is a digest of them. So if two hosts that cannot reach each other create the same isolated network,
-they have created one network.
+A network's id is a digest of its definition. So if two hosts that cannot reach each other create the same
+isolated network, they have created one network.
 """
 
 from functools import cached_property, lru_cache
@@ -37,22 +37,26 @@ IP_RANGE = f"{OWN_LABELS}ip-range"
 """The label with ``Network.ip_range``."""
 
 ALLOCATES_IN_RANGE = f"{OWN_LABELS}allocates-in-range"
-"""The label of networks whose ``Network.pool`` is their ``ip_range``. Networks from before 0.16 lack
-it. They keep their subnet as the pool, because their addresses were allocated from it."""
+"""The label of networks whose ``Network.pool`` is their ``ip_range``. Networks from before tulle 0.16 lack
+it. They keep their subnet as the pool, because their addresses were allocated from it.
+"""
 
 IPV6_LABEL = f"{OWN_LABELS}ipv6"
 """The label of networks that were created with Docker's ``--ipv6``."""
 
 IPV4_ONLY = f"{OWN_LABELS}ipv4-only"
-"""The label of networks without IPv6 because it was not requested. Compose would reject an added option (see
-``OWN_LABELS`` for the source)."""
+"""The label of networks that have no IPv6 because the user did not request it. It is a label and not a driver
+option, because Compose would reject an added option (see ``OWN_LABELS`` for the source).
+"""
 
 ENGINE_IPV6_SUBNET = f"{OWN_LABELS}engine-ipv6-subnet"
 """The label with ``Network.engine_ipv6_subnet``."""
 
 TRANSIENT = f"{OWN_LABELS}transient"
 """The label of networks that were created in the engine of an ephemeral host. Its value is random, so each
-creation makes a new network. It goes away with such hosts, unless a permanent host uses it."""
+creation makes a new network. Such a network goes away with the ephemeral hosts, unless a permanent host uses
+it.
+"""
 
 UNCONFIRMED = f"{OWN_LABELS}unconfirmed"
 """The label of networks that keep the subnet and allocator that Docker chose, although not all hosts have
@@ -62,6 +66,8 @@ _ID_SIZE = 8
 
 
 class Network(msgspec.Struct, frozen=True, dict=True, kw_only=True):
+    """A network's definition. Properties that tulle adds are in ``labels``, under the names above."""
+
     name: str
     subnet: str
     engine: str = ""
@@ -73,7 +79,9 @@ class Network(msgspec.Struct, frozen=True, dict=True, kw_only=True):
     options: dict[str, str] = {}
     labels: dict[str, str] = {}
     generation: int = msgspec.field(name="attempt", default=0)
-    """Counts changes of the definition. Each makes a new network, which takes over the name."""
+    """How often the definition under this name has changed. Each change makes a new network, which takes over
+    the name.
+    """
 
     @cached_property
     def body(self) -> bytes:
@@ -96,12 +104,12 @@ class Network(msgspec.Struct, frozen=True, dict=True, kw_only=True):
 
     @cached_property
     def mtu(self) -> int | None:
-        """The MTU that its user chose. Raises UserError if it is not valid."""
+        """The MTU that the user chose; None: the default. Raises UserError if it is not valid."""
         return chosen_options.mtu(self.options)
 
     @cached_property
     def multicast(self) -> bool:
-        """Whether containers send multicast through it. Raises UserError if that is not valid."""
+        """Whether containers send multicast through the network. Raises UserError for an invalid option."""
         return chosen_options.multicast(self.options)
 
     @cached_property
@@ -112,14 +120,17 @@ class Network(msgspec.Struct, frozen=True, dict=True, kw_only=True):
 
     @cached_property
     def ipv6(self) -> bool:
-        """Whether its containers get IPv6 addresses; even if the option is not valid."""
+        """Whether its containers get IPv6 addresses. True if the option is invalid."""
         try:
             return chosen_options.ipv6(self.options, default=IPV4_ONLY not in self.labels)
         except UserError:
             return True
 
     def with_ipv6_default(self, default: bool) -> Network:
-        """This new network, which keeps ``default`` for good unless its user has turned IPv6 on or off."""
+        """Apply the cluster's IPv6 default to this new network, unless the user has turned IPv6 on or off.
+
+        The result is a part of the definition, so a later change of the default does not affect the network.
+        """
         if default or IPV6_LABEL in self.labels or chosen_options.specifies_ipv6(self.options):
             return self
         return msgspec.structs.replace(self, labels={**self.labels, IPV4_ONLY: "true"})
@@ -176,7 +187,7 @@ its names have no zone, and hosts with Weave Net see no other network."""
 
 
 def without_subnet(network: Network) -> Network:
-    """What remains of a definition without the subnet that one engine has chosen."""
+    """The definition without its subnet, and without the labels that depend on the choice of the subnet."""
     labels = {
         name: value for name, value in network.labels.items() if name not in (HOST_ADDRESS, UNCONFIRMED)
     }
@@ -184,7 +195,7 @@ def without_subnet(network: Network) -> Network:
 
 
 def with_subnet(network: Network, subnet: IPv4Network) -> Network:
-    """A definition with Docker's default gateway, moved to another subnet."""
+    """The definition with another subnet. The host's address is the first in it, as Docker's gateway is."""
     labels = {**network.labels, HOST_ADDRESS: str(subnet[1])}
     return msgspec.structs.replace(network, subnet=str(subnet), labels=labels)
 

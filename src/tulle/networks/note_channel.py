@@ -1,9 +1,9 @@
 """The gossip channel that replicates the advertisements of each host, as a CRDT.
 
-Each host publishes many small advertisements, which the channel's name and the code call *notes*. Each has
-its own version, so a new container changes only a few bytes. A note's number encodes its kind and subject
-(``note_numbers``), such as the host's routes, or one block of 256 addresses with a bit for each. An empty
-note removes an earlier note. Peers that do not know this channel forward it unread.
+Each host publishes many small advertisements, which the code calls *notes*. Each note has its own version, so
+a new container changes only a few bytes. A note's number encodes its kind and subject (``note_numbers``),
+such as the host's routes, or one block of 256 addresses with a bit for each. An empty note removes an earlier
+note. Peers that do not know this channel forward it unread.
 
 Callers do not write notes. Each source, such as a container, passes its ``Fact`` values to ``advertise``, and
 a note is the union of all facts with its number. ``host_advertisements`` builds facts and interprets notes.
@@ -41,7 +41,8 @@ FORMAT = 1
 class Advertisement(msgspec.Struct, frozen=True, array_like=True):
     """One versioned note in which a host tells the others about some of its networks, routes or addresses.
 
-    ``entries`` are network ids, routes or names in projects. ``bits`` has one bit for each address in use.
+    The note's ``number`` decides which field has its content. ``entries`` are network ids, routes, or names
+    in Compose projects. ``bits`` is a bitmap of a block of 256 addresses, with 1 for an address in use.
     """
 
     peer: int
@@ -75,6 +76,7 @@ class Advertisement(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def is_possible(self) -> bool:
+        """Whether a received note is valid: a correct peer could have sent it."""
         if not is_peer(self.peer) or not is_version(self.version) or len(self.bits) > BLOCK_SIZE // 8:
             return False
         if self.number not in note_numbers.ALL:
@@ -112,9 +114,9 @@ class NoteChannel:
         self._version = 0
         """The highest version of a note of this host. All its notes share this counter, so a new note
         outranks an earlier empty note even after that was forgotten here."""
-        self._told: dict[str, frozenset[Fact]] = {}  # the facts of this host, by their source
+        self._facts_by_source: dict[str, frozenset[Fact]] = {}  # what each source here has advertised
         self._contents = defaultdict[int, Counter[str | int]](Counter)
-        """How many sources tell each fact, by the note's number."""
+        """For each of our notes, by its number: how many sources advertise each of its contents."""
         self._early = EarlyRecords()
         """The hosts whose notes arrived before the topology listed them; dropped if it never does."""
         self._is_fenced = False  # see ``set_fenced``
@@ -139,9 +141,9 @@ class NoteChannel:
         Only the notes that change are compared and sent, however many sources there are. Returns whether
         any has changed.
         """
-        before, after = self._told.pop(source, frozenset()), frozenset(facts)
+        before, after = self._facts_by_source.pop(source, frozenset()), frozenset(facts)
         if after:
-            self._told[source] = after
+            self._facts_by_source[source] = after
         for fact in after - before:
             self._contents[fact.number][fact.content] += 1
         for fact in before - after:
@@ -158,7 +160,7 @@ class NoteChannel:
         return bool(news)
 
     def set_fenced(self, is_fenced: bool) -> None:
-        """While this ephemeral host is fenced, its notes about addresses are sent as empty notes."""
+        """Set whether this ephemeral host is fenced. If so, it sends its notes about addresses as empty."""
         if is_fenced == self._is_fenced:
             return
         self._is_fenced = is_fenced
@@ -167,6 +169,7 @@ class NoteChannel:
                 self._renew(note)
 
     def _as_sent(self, note: Advertisement) -> Advertisement:
+        """The note as other hosts get it; see ``set_fenced``."""
         is_withdrawn = self._is_fenced and note.peer == self._me and note.number in note_numbers.ADDRESSES
         return Advertisement(note.peer, note.number, note.version) if is_withdrawn else note
 
@@ -190,7 +193,10 @@ class NoteChannel:
         return True
 
     def _correct_own(self, received: Advertisement) -> None:
-        """Replace a note of an earlier run of this host, with a higher version."""
+        """Handle a received note of this host itself, which may be from before a restart.
+
+        If it would outrank our current note and has other content, send ours again with a higher version.
+        """
         own = self._as_sent(self._latest(received.key))
         self._version = max(self._version, received.version)
         if received.version < own.version or received == own:
@@ -243,6 +249,7 @@ class NoteChannel:
 
     @property
     def count(self) -> int:
+        """The number of notes of all hosts, including empty notes."""
         return sum(map(len, self._notes.values())) + len(self._empty)
 
     @property
@@ -279,8 +286,8 @@ class NoteChannel:
     def merge(self, dialect: str, payload: bytes, sender: PeerName, broadcast: bool, now: Instant) -> Merged:
         """Merge notes that another host has sent. Raises BadMessage.
 
-        Returns three sets of keys: the known notes in the message, the new ones to pass on, and the removed
-        ones, whose empty notes the sender gets in reply.
+        Returns three sets of keys: the message's notes that are now stored here, the new notes to pass on,
+        and the notes that the sender does not know to be removed. It gets their empty notes in reply.
         """
         notes = _decode(payload)
         fresh = frozenset(

@@ -1,8 +1,8 @@
 """Assigns the numbers that identify the notes in which hosts gossip their networks, addresses and routes
 (``note_channel``). The numbers are on the wire, so they never change.
 
-Each kind of note has a range of numbers. The place in that range says what the note is about.
-Addresses are advertised in *blocks* of 256; a block's index is its first address divided by 256.
+Each kind of note has a range of numbers. The position in that range says which networks or addresses the note
+is about. Addresses are advertised in *blocks* of 256; a block's index is its first address divided by 256.
 """
 
 from ipaddress import IPv4Address, IPv4Interface, IPv4Network
@@ -21,7 +21,7 @@ RUNNING = range(1, 257)
 """The networks with running containers, by the first byte of the network's ID."""
 
 LEGACY_NAMES = 257
-"""The networks whose interfaces are named ``tulle0``: see ``NetworkLinks``."""
+"""The networks on which Docker containers have an interface ``tulle0`` instead of ``eth0``."""
 
 PROJECTS = range(512, 768)
 """The Compose projects, by a hash of the project's name."""
@@ -75,18 +75,20 @@ def for_isolated_address(network_id: str, address: IPv4Address) -> int:
 
 
 def first_address_of(number: int, subnet: IPv4Network) -> IPv4Address:
-    """Where the block begins that a note of the isolated network with this subnet is about."""
+    """The first address of the block that a note is about. ``subnet`` is the note's isolated network."""
     surrounding = IPv4Network((subnet.network_address, 16), strict=False)
     return surrounding[number % _BLOCKS_PER_NETWORK * BLOCK_SIZE]
 
 
 def address_notes(network_id: str) -> range:
-    """The notes for an isolated network's addresses: one for each block of the /16 that contains it."""
+    """The note numbers for an isolated network's addresses: one for each block of its enclosing /16."""
     first = ISOLATED_ADDRESSES.start + int(network_id[:4], 16) * _BLOCKS_PER_NETWORK
     return range(first, first + _BLOCKS_PER_NETWORK)
 
 
 def address_notes_containing(number: int) -> range:
-    """The ``address_notes`` of the network that a note is about. Other kinds of note match no network."""
+    """The ``address_notes`` range that contains this number. For other kinds of note, the result is a range
+    that belongs to no network.
+    """
     first = number - number % _BLOCKS_PER_NETWORK
     return range(first, first + _BLOCKS_PER_NETWORK)

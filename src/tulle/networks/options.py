@@ -15,7 +15,9 @@ ALL = (*MTU, *MULTICAST, *IPV6, CLOSED)
 
 _MIN_MTU, _MAX_MTU = 576, 65_535
 _DOCKERS_MTU = (MTU[1], "1500")
-"""The MTU of Docker's own networks, which users copy from them. It means the default here, too."""
+"""An option that users copy from Docker's own networks, where 1500 is the default. tulle ignores it, and uses
+its own default.
+"""
 
 
 def mtu(options: Mapping[str, str], largest: int = _MAX_MTU) -> int | None:
@@ -63,7 +65,7 @@ def check(options: Mapping[str, str]) -> None:
 
 
 def suggestion(unknown: str) -> str:
-    """What to write instead of an unknown option."""
+    """The end of the error message for an unknown option: the nearest known option, or a list of all."""
     known = [MTU[0], MULTICAST[0], IPV6[0], CLOSED]
     by_word = {name.removeprefix("tulle."): name for name in known}
     nearest = get_close_matches(unknown[-60:].lower().rpartition(".")[2], by_word, n=1)
@@ -73,6 +75,7 @@ def suggestion(unknown: str) -> str:
 
 
 def switch(options: Mapping[str, str], names: Sequence[str], default: bool) -> bool:
+    """Read a boolean option that has these ``names``. Raises UserError for an invalid value."""
     text = _first(options, names)
     if text is None:
         return default

@@ -1,7 +1,7 @@
-"""Decides which network an address means on one host, where the subnets of isolated networks overlap.
+"""Decides which network an address belongs to on one host, where the subnets of isolated networks overlap.
 
-Isolated networks may share addresses, but the host's IP stack, which handles egress and published ports, can
-route an address to only one of them: its *winner*.
+Two isolated networks may both have a container with the same address. But the host's IP stack, which handles
+egress and published ports, can route that address to only one of the networks: the address's *winner*.
 """
 
 from collections.abc import Iterable, Sequence
@@ -13,7 +13,7 @@ from tulle.networks.subnets import rivals
 
 
 class AddressUse(NamedTuple):
-    """Asks for an address on behalf of a network, for a container whose packets pass this host's IP stack."""
+    """This host's IP stack needs to route ``address`` to a container on ``network``."""
 
     address: IPv4Address
     network: Network
@@ -29,6 +29,7 @@ class Overlaps:
         self.subnets = frozenset(subnet for network in self.networks for subnet in self.subnets_of(network))
 
     def rivals_of(self, network: Network) -> Sequence[Network]:
+        """The networks whose subnets overlap this network's subnet."""
         return self._rivals.get(network.id, ())
 
     def subnets_of(self, network: Network) -> set[IPv4Network]:
@@ -43,10 +44,12 @@ class Overlaps:
 
 
 class Winners:
-    """The winner of each ambiguous address. The first use wins, and other networks' uses are ``refused``.
+    """The winner of each ambiguous address: the network of its first use. Other networks' uses are
+    ``refused``.
 
-    ``served`` are the networks for which this host is an egress gateway. It does not know their remote
-    containers that have no DNS name, so an unused address belongs to the first of them that contains it.
+    ``served`` are the networks for which this host is an egress gateway. A gateway does not know of remote
+    containers that have no DNS name. So an address without a known use goes to the first served network that
+    contains it.
     """
 
     def __init__(self, uses: Iterable[AddressUse] = (), served: Iterable[Network] = ()) -> None:

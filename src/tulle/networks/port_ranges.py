@@ -1,4 +1,4 @@
-"""Joins consecutive ports. Docker lists each port of a range, which can have thousands."""
+"""Joins consecutive ports into ranges. Docker lists each port of a range, and there can be thousands."""
 
 from collections.abc import Iterable
 from typing import NamedTuple
@@ -14,7 +14,7 @@ PortRanges = tuple[PortRange, ...]
 
 
 def port_ranges(ports: Iterable[tuple[str, int]]) -> PortRanges:
-    """Each of the ``ports`` is a protocol and a number."""
+    """Join ports, each given as (protocol, number), into the fewest ranges."""
     ranges: list[PortRange] = []
     for protocol, port in sorted(set(ports)):
         if ranges and (ranges[-1].protocol, ranges[-1].last + 1) == (protocol, port):

@@ -1,10 +1,11 @@
-"""Docker's order of a container's networks (``Endpoint.Less`` in moby 28's libnetwork/sandbox.go).
+"""Sorts a container's networks in the same order as Docker does (``Endpoint.Less`` in moby 28's
+libnetwork/sandbox.go).
 
-A DNS name that exists on several of them resolves on the first. The first network with egress gets the
-container's port mappings and its default route.
+The order matters twice. A DNS name that exists on several networks resolves on the first of them. The first
+network with egress gets the container's port mappings and its default route.
 
-Docker has two more keys, which do not separate tulle's endpoints: ``docker_gwbridge`` comes last, and an
-endpoint with gateways for both IP versions comes first. tulle's driver gives Docker no IPv6 gateway.
+Docker has two more sort keys, which are equal for all of tulle's endpoints: ``docker_gwbridge`` comes last,
+and an endpoint with gateways for both IP versions comes first. tulle's driver gives Docker no IPv6 gateway.
 """
 
 from collections.abc import Iterable, Mapping
@@ -17,7 +18,10 @@ _SHARED = "tulle"
 
 
 class Rank(NamedTuple):
-    """What Docker says of an endpoint. Its name for a network can differ from the cluster's name."""
+    """The sort keys that Docker reports for an endpoint.
+
+    ``network_name`` is the network's name in Docker, which can differ from its name in the cluster.
+    """
 
     gw_priority: int = 0
     network_name: str = ""

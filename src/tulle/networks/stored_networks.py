@@ -18,13 +18,14 @@ def network_record(ident: str, entry: Entry | None) -> Save:
 
 
 def restored_networks(records: Iterable[tuple[str, str, bytes]]) -> Iterator[Entry]:
-    """The stored networks, without invalid records, because other hosts have these networks too."""
+    """Read the stored networks. Invalid records are skipped, because other hosts have these networks too."""
     for kind, key, value in records:
         if kind != KIND:
             continue
         try:
             entry = msgspec.msgpack.decode(value, type=Entry)
-            if not entry.removed:  # parsing all tombstones would double the start time; the ID is a checksum
+            # Parsing all tombstones would double the start time. The check of the ID detects damage in them.
+            if not entry.removed:
                 parse_body(entry.body)
         except msgspec.MsgspecError, BadMessage:
             continue

@@ -1,8 +1,8 @@
 """Chooses the subnet of a new network, without messages to other hosts.
 
 Hosts with the same information choose the same subnet for the same network. So a network that is created on
-both sides of a partition is usually one network afterwards. With other options, it is another network with
-another subnet.
+both sides of a partition is usually one network afterwards. If the two sides give it different options, they
+create two networks with different subnets.
 """
 
 from collections import defaultdict
@@ -15,7 +15,9 @@ from tulle.errors import UserError
 from tulle.networks.network import Network
 
 PREFIX = 20
-"""Enough for 2,000 containers allocated by tulle. 10.0.0.0/8 has 4,096 such subnets."""
+"""The prefix length of a chosen subnet. tulle can allocate 2,000 addresses in it, and 10.0.0.0/8 has 4,096
+such subnets.
+"""
 
 PRIVATE = tuple(map(IPv4Network, ("10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16")))
 
@@ -30,7 +32,10 @@ class SubnetPool(NamedTuple):
 def choose_subnet(
     wanted: Network, taken: Iterable[IPv4Network], pools: Sequence[SubnetPool] = ()
 ) -> IPv4Network:
-    """A subnet that is not taken, from the ``pools`` or else private. Raises UserError if there is none."""
+    """Choose a subnet that overlaps none of ``taken``. Raises UserError if there is none.
+
+    The ``pools`` are tried first, and then all private ranges.
+    """
     ranges = sorted(
         (int(subnet.network_address), int(subnet.broadcast_address)) for subnet in taken if subnet.prefixlen
     )
@@ -42,7 +47,7 @@ def choose_subnet(
 
 
 def check_apart(subnet: IPv4Network, networks: Iterable[Network]) -> None:
-    """Raise UserError if a new network cannot have this subnet because one of these has it."""
+    """Raise UserError if the subnet of a new network overlaps the subnet of one of these networks."""
     first, last = int(subnet.network_address), int(subnet.broadcast_address)
     for other in networks:
         if other.bounds[0] <= last and first <= other.bounds[1]:
@@ -53,11 +58,10 @@ def check_apart(subnet: IPv4Network, networks: Iterable[Network]) -> None:
 
 
 def _candidates(body: bytes, pools: Iterable[SubnetPool]) -> Iterator[IPv4Network]:
-    """All subnets, in an order that depends on the properties of the network.
+    """All subnets of the pools, in an order that depends on the network's encoded definition, ``body``.
 
-    A hash of these (``body``) gives both the start and the stride (double hashing). With a fixed stride, all
-    networks that start in a large taken range would get the first subnet after it. An odd stride reaches
-    every subnet.
+    A hash of ``body`` gives both the start and the stride (double hashing). With a fixed stride, all networks
+    that start in a large taken range would get the first subnet after it. An odd stride reaches every subnet.
     """
     digest = int.from_bytes(blake2b(body, digest_size=8).digest())
     stride = digest >> 32 | 1
