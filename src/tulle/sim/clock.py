@@ -23,7 +23,8 @@ class Clock:
         self.events = 0
         """Number of calls so far."""
         self._calls: list[tuple[float, int, Call, tuple[object, ...]]] = []
-        self._count = 0
+        """A heap of the scheduled calls: time, sequence number, function, arguments."""
+        self._count = 0  # the last sequence number
         self._now = self.start
 
     def begin_at(self, start: Instant) -> None:
@@ -51,6 +52,7 @@ class Clock:
         self.call_at(self.mono + seconds, call, *arguments)
 
     def run_until(self, mono: float) -> None:
+        """Run all calls that are due until this time, including new ones, and advance the clock to it."""
         calls = self._calls
         while calls and calls[0][0] <= mono:
             self.mono, _, call, arguments = heapq.heappop(calls)

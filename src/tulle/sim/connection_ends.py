@@ -15,17 +15,20 @@ Address = tuple[str, int]
 
 
 def without_site(address: str) -> str:
-    """An address as hosts see it. Two sites may use one private subnet, so the underlay adds ``@SITE``."""
+    """An address as hosts see it, without its suffix ``@SITE``.
+
+    The simulator adds that suffix to addresses behind NAT, because two sites may use the same private subnet.
+    """
     return address.partition("@")[0]
 
 
 def own_address(addresses: Iterable[str], other: str) -> str | None:
-    """The address of a host that has the family of another address."""
+    """Among a host's ``addresses``, the address with the IP version of ``other``; None if it has none."""
     return next((ip for ip in addresses if is_ipv6(ip) == is_ipv6(other)), None)
 
 
 class Host(Protocol):
-    """What a host does with connections, which are identified by the numbers that ``Network`` gave them."""
+    """The callbacks for a host's TCP connections, which ``sim.network.Network`` identifies by numbers."""
 
     addresses: tuple[str, ...]
     """One address for each IP version that the host has. The first address identifies the host."""
@@ -75,7 +78,7 @@ class End:
     inbox: list[bytes | None] = field(default_factory=list)  # held while the path is cut; None: end of stream
     arrival: float = 0.0  # when the last data sent to this end arrives
     unread: int = 0  # bytes in flight to this end
-    cut_at: float = 0.0  # since when the ``inbox`` waits
-    unreachable_since: float | None = None  # nothing arrives from the other machine, not even from its kernel
+    cut_at: float = 0.0  # when the first data in ``inbox`` was held back
+    unreachable_since: float | None = None  # since when not even the other machine's kernel responds
     ended: bool = False  # the notice that the other end is closed is in flight
     severed: bool = False  # a router has forgotten the connection, and drops its segments

@@ -13,7 +13,7 @@ from tulle.networks.network import Network
 
 PROJECTS = 3
 
-_WITH_ONE_NUMBER = {
+_COLLIDING_LABELS = {
     ("project-0", 0): 185553,
     ("project-0", 1): 59506,
     ("project-1", 0): 324140,
@@ -21,9 +21,11 @@ _WITH_ONE_NUMBER = {
     ("project-2", 0): 15893,
     ("project-2", 1): 65933,
 }
-"""Label values, by network name and variant, that force a collision. A network's number, which separates it
-in MAC addresses, follows from its definition. With these, all get 0x7777 if their creators do not know
-of each other."""
+"""Label values that make the networks' numbers collide, so that runs exercise the renumbering.
+
+A network's number is a hash of its definition, which includes its labels. With these values, by network name
+and variant, every network gets the number 0x7777 if its creator knows of no other network.
+"""
 
 
 def project_of(ident: str) -> str:
@@ -36,12 +38,13 @@ def join(
 ) -> tuple[Network, IPv4Address] | None:
     """Connect a new container. Returns the network and its address there; None if the subnet is too small.
 
-    The labels of a new network vary, so that networks with the same name can differ after a partition. The
-    address has the same offset as on the shared network, so it is unique.
+    A missing network is created in one of two variants, so two networks of the same name can differ after a
+    partition. ``interface`` is the container's address on the shared network. Its new address has the same
+    offset in the isolated network's subnet, so it is unique.
     """
     name = project_of(ident)
-    variant = crc32(ident.encode()) >> 8 & 1  # of the network that this container would create
-    labels = {"by": f"{variant}-{_WITH_ONE_NUMBER.get((name, variant), 0)}"}
+    variant = crc32(ident.encode()) >> 8 & 1  # 0 or 1
+    labels = {"by": f"{variant}-{_COLLIDING_LABELS.get((name, variant), 0)}"}
     network = channel.find(name) or channel.create(Network(name=name, subnet="", labels=labels), now)
     offset = int(interface.ip) - int(interface.network.network_address)
     if interface.network.prefixlen < network.range.prefixlen and offset >= network.range.num_addresses - 1:

@@ -1,5 +1,7 @@
 """Checks convergence: hosts that can reach each other must have the same topology, IPAM ring, DNS names,
 networks, containers and members, and routes to each other.
+
+A *component* is a group of such hosts. Each check returns a description of the first problem, or "".
 """
 
 from collections.abc import Callable, Sequence
@@ -12,6 +14,7 @@ from tulle.sim.machine import Machine
 from tulle.sim.world import World
 
 View = Callable[[Daemon], Any]
+"""Extracts one part of a daemon's state, in a form that can be compared between hosts."""
 
 
 def disagreement(world: World, everything: bool) -> str:
@@ -48,7 +51,7 @@ def component_problem(component: Sequence[Machine], everything: bool) -> str:
 
 
 def reachability_problem(component: Sequence[Machine]) -> str:
-    """Which host does not have routes to all others, or still knows unreachable peers."""
+    """Find a host that lacks a route to another host, or still lists a peer outside the component."""
     names = {machine.name for machine in component}
     for machine in component:
         daemon = _daemon(machine)
@@ -81,6 +84,7 @@ def _label(machine: Machine) -> str:
 
 
 def _first_difference(component: Sequence[Machine], view: View) -> str:
+    """Two hosts whose ``view`` differs, such as "h1 and h3"; "" if all are equal."""
     first = view(_daemon(component[0]))
     for machine in component[1:]:
         if view(_daemon(machine)) != first:
@@ -115,7 +119,7 @@ def _containers(daemon: Daemon) -> object:
 
 
 def _wrong_names(component: Sequence[Machine]) -> str:
-    """Which name is missing or has wrong addresses, and which resolves without a container."""
+    """Find a DNS name that is missing, has wrong addresses, or resolves although it has no container."""
     wanted: dict[str, set[int]] = {}
     for machine in component:
         for _, hostname, address in machine.named:

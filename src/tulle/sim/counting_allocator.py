@@ -14,7 +14,10 @@ from tulle.mesh.channel import Keys, Unicast
 
 
 class CountingAllocator(Allocator):
-    """``messages`` counts messages; ``voted``, if given, is called for each message of the election."""
+    """The real allocator, with ``messages``, the number of messages that it has sent.
+
+    ``voted``, if given, is called for each message of the bootstrap election.
+    """
 
     def __init__(
         self,
@@ -47,8 +50,9 @@ class CountingAllocator(Allocator):
         return payloads
 
     def _report_votes(self, states: Iterable[weave.State]) -> None:
-        """Call ``voted`` for each state with Paxos claims, which only voters send. ``states`` are only
-        decoded if it is given.
+        """Call ``voted`` for each state that has Paxos votes.
+
+        ``states`` is lazy, so without ``voted`` no message is decoded.
         """
         if self._voted is None:
             return

@@ -16,21 +16,23 @@ DEGREE = 4
 """Number of hosts to which each host of a larger cluster connects."""
 
 LARGE = 100
-"""Beyond this number of hosts the default is one minute, which takes several minutes to compute."""
+"""With more hosts, the default length is one virtual minute, which takes several minutes to compute."""
 
-TIMEOUT = 600.0
-DOWN_SECONDS = 15.0
+TIMEOUT = 600.0  # virtual seconds in which the hosts must converge
+DOWN_SECONDS = 15.0  # until a killed daemon is started again
 
 
 @dataclass(frozen=True, slots=True)
 class CustomCluster:
-    """Turns a user's parameters into a scenario with ``peers`` hosts that runs for ``minutes`` (None: depends
-    on the size).
+    """The user's parameters, from which ``scenario`` makes a scenario.
 
-    ``churn``: daemons per minute that are killed, and restarted after 15 s. ``launches``: containers started
-    per minute; half as many exit. ``partition``: the share of hosts that is cut off during the middle third
-    of the time. ``links``: to how many hosts each host connects, without discovering more; 0: all connect to
-    all; None: depends on the size.
+    - ``peers``: the number of hosts.
+    - ``churn``: daemons per minute that are killed, and restarted after 15 s.
+    - ``launches``: containers started per minute; half as many exit.
+    - ``partition``: the fraction of the hosts that is cut off during the middle third of the run.
+    - ``minutes``: the length of the run; None: depends on the size.
+    - ``links``: to how many hosts each host connects, without discovering more. 0: to all hosts; None:
+      depends on the size.
     """
 
     peers: int = 10
@@ -42,13 +44,14 @@ class CustomCluster:
 
     @property
     def degree(self) -> int:
+        """``links``, or its default for this size."""
         if self.links is not None:
             return self.links
         return 0 if self.peers <= FULL_MESH else DEGREE
 
     @property
     def length(self) -> float:
-        """In minutes."""
+        """``minutes``, or its default for this size."""
         if self.minutes is not None:
             return self.minutes
         return 3.0 if self.peers <= LARGE else 1.0

@@ -6,7 +6,7 @@ from random import Random
 from tulle.errors import StorageError
 from tulle.events import Save
 
-Records = dict[tuple[str, str], bytes]
+Records = dict[tuple[str, str], bytes]  # by kind and key
 
 
 class Disk:
@@ -19,8 +19,9 @@ class Disk:
         self.is_behind = False
         """Whether the daemon's last write is still under way, or has failed."""
         self.may_have_stale_records = False
-        """Whether a daemon has ended while the disk was behind, or a backup was restored. No daemon can
-        prevent that, so each compares its records with the containers when it starts."""
+        """Whether records may be outdated: a daemon has stopped while the disk was behind, or a backup was
+        restored. A daemon cannot prevent that, so at its start it compares its records with the containers.
+        """
         self.delay = 0.0
         """Seconds for each commit."""
         self._snapshot: Records | None = None
@@ -45,11 +46,12 @@ class Disk:
         return [(kind, key, value) for (kind, key), value in self.records.items()]
 
     def host_key(self, rng: Random) -> bytes:
-        """The seed of the host's key, made when there is none; it has a file of its own."""
+        """The seed of the host's key, generated if there is none. It is kept apart from the records."""
         self._host_key = self._host_key or rng.randbytes(32)
         return self._host_key
 
     def snapshot(self) -> None:
+        """Make the backup that ``roll_back`` restores."""
         self._snapshot = dict(self.records)
 
     def roll_back(self) -> None:

@@ -1,4 +1,7 @@
-"""Sends DNS queries to a simulated daemon, as containers do. The checks send too many for dnspython."""
+"""Sends DNS queries to a simulated daemon, as containers do.
+
+The checks send so many queries that dnspython would be too slow, so this module encodes them itself.
+"""
 
 import struct
 from functools import lru_cache
@@ -9,17 +12,17 @@ from tulle.sim.settings import DOMAIN
 
 _HEADER = struct.Struct(">6H")
 _RECORD = struct.Struct(">HHHIHI")
-"""An A record whose name is a pointer."""
+"""An A record: a compression pointer to its name, type, class, TTL, data length, address."""
 _RECURSION_DESIRED, _TYPE_A, _CLASS_IN = 0x100, 1, 1
 
 
 def resolve(server: Answers, hostname: str, client: bytes = b"") -> set[int]:
-    """The IPv4 addresses in the answer for a name in the domain."""
+    """Resolve a name in the cluster's domain to IPv4 addresses. ``client`` is the packed source address."""
     query = _query(hostname)
     answer = server.answer_tcp(query, client)
     if isinstance(answer, Verdict):
         return set()
-    count = _HEADER.unpack_from(answer)[3]
+    count = _HEADER.unpack_from(answer)[3]  # of the answer records, which follow the repeated question
     records = answer[len(query) : len(query) + count * _RECORD.size]
     return {record[-1] for record in _RECORD.iter_unpack(records)}
 

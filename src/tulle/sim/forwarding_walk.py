@@ -1,5 +1,7 @@
 """Checks the simulated kernels' forwarding tables by following them hop by hop, without sending frames:
 unicast must arrive, and a broadcast must reach each host exactly once.
+
+The ``*_problem`` functions return a description of the first problem, or "".
 """
 
 from collections.abc import Mapping, Sequence
@@ -12,7 +14,7 @@ from tulle.sim.packets import HOPS
 from tulle.sim.sleeve import SimulatedSleeve
 
 Hosts = Mapping[str, Machine]
-"""By address."""
+"""The machines, by each of their underlay addresses."""
 
 
 def flood_problem(component: Sequence[Machine]) -> str:
@@ -28,7 +30,10 @@ def flood_problem(component: Sequence[Machine]) -> str:
 
 
 def _flood(source: Machine, hosts: Hosts) -> dict[int, int]:
-    """The number of copies that reach each host. No frame takes more hops than there are hosts."""
+    """Follow a broadcast from ``source``. Returns the number of copies that reach each host, by its number.
+
+    No frame takes more hops than there are hosts.
+    """
     short_id = source.kernel.tables.self_id
     if short_id is None:
         return {}
@@ -48,7 +53,7 @@ def _flood(source: Machine, hosts: Hosts) -> dict[int, int]:
 
 
 def _accepting_host(here: Machine, hop: Hop, source: ShortId, hosts: Hosts) -> Machine | None:
-    """The host that receives a copy by this hop and accepts it from us."""
+    """The host that accepts a broadcast of ``source`` from ``here`` by this hop; None if no host does."""
     receiver, sender_id = _next_stop(here, hop, hosts)
     if receiver is None or sender_id is None:
         return None
@@ -84,7 +89,7 @@ class Walk:
         return self._receivers[key]
 
     def path(self, source: Machine, target: Machine) -> list[Machine]:
-        """The hosts that a frame reaches, beginning with its source."""
+        """The hosts through which a frame passes, from its source to its target, or to where it is lost."""
         short_id, path = target.kernel.tables.self_id, [source]
         while short_id is not None and path[-1] is not target and len(path) <= HOPS:
             hop = path[-1].kernel.tables.routes.get(short_id)
@@ -97,6 +102,7 @@ class Walk:
         return path
 
     def arrives(self, source: Machine, target: Machine) -> bool:
+        """Whether a frame reaches the target, and the target can decrypt it if it was relayed."""
         path = self.path(source, target)
         return path[-1] is target and (len(path) == 2 or _is_decrypted(source, target))  # 2: no relay
 
@@ -131,13 +137,16 @@ def _is_decrypted(source: Machine, target: Machine) -> bool:
 
 
 def _sleeve_of(machine: Machine | None) -> SimulatedSleeve | None:
-    """The sleeve transports frames only while its daemon runs."""
+    """The machine's sleeve; None while its daemon is down or suspended, because the sleeve then stops."""
     daemon = None if machine is None else machine.daemon
     return None if daemon is None or daemon.hangs else daemon.sleeve
 
 
 def _next_stop(here: Machine, hop: Hop, hosts: Hosts) -> tuple[Machine | None, HopId | None]:
-    """The host that a frame reaches by this hop now, and the sender's id there. Two Nones if it is lost."""
+    """The host that a frame reaches by this hop now, and the id by which that host knows ``here``.
+
+    Both are None if the frame is lost.
+    """
     if hop.transport is TransportKind.VXLAN:
         receiver, source = _tunnel_end(here, hop.remote_ip, hosts)
         # A kernel accepts tunnel packets only from the addresses in ``senders``.

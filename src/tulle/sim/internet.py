@@ -1,9 +1,10 @@
 """Simulates UDP between hosts, some of them behind NAT routers.
 
-Hosts without NAT are reached by their own addresses, and so are hosts of the same site. Other hosts are only
-reached by datagrams that their NAT router forwards, not by connections or the kernel's tunnels.
+A host without NAT is reachable at its own address. A host behind NAT is reachable at its own address only
+from its site. From outside, only the datagrams that its router forwards reach it: no TCP connections, and no
+plain VXLAN.
 
-Sites may use the same private subnet, so their addresses end with ``@SITE`` here.
+Sites may use the same private subnet, so the simulator appends ``@SITE`` to addresses behind NAT.
 """
 
 from dataclasses import dataclass
@@ -49,7 +50,11 @@ class DatagramReceiver(Protocol):
 
 
 class Internet:
-    """Hosts are identified by their own IP addresses. ``trace`` is the hash that shows if two runs differ."""
+    """Delivers datagrams to hosts' sockets, through the NAT routers and over the simulated ``paths``.
+
+    Hosts are identified by their own IP addresses. Each arrival is added to the hash ``trace``, which shows
+    whether two runs differ.
+    """
 
     def __init__(self, clock: Clock, paths: Paths, trace: blake2b) -> None:
         self._clock, self._paths = clock, paths
@@ -87,7 +92,7 @@ class Internet:
     # -- what passes
 
     def locate(self, source: str, ip: str) -> str:
-        """The underlay address that ``ip`` means for a host: a private address is in its own site."""
+        """The address that the host ``source`` reaches at ``ip``: with ``@SITE`` if ``ip`` is in its site."""
         in_site = f"{ip}@{source.partition('@')[2]}"
         return in_site if in_site in self._router_by_host else ip
 
@@ -154,6 +159,7 @@ class Internet:
         return target in self._router_by_host and self.direct(source, target)
 
     def _arrive(self, origin: str, seen_as: UdpAddress, target: UdpAddress, datagram: Datagram) -> None:
+        """Deliver a datagram of the host ``origin``, whose source address after NAT is ``seen_as``."""
         router = self._routers.get(target.ip)
         owner = target if router is None else router.inward(seen_as, target.port, self._clock.mono)
         sockets = self.wireguard_devices if datagram.wireguard else self._sockets

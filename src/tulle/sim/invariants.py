@@ -1,8 +1,11 @@
 """Checks the invariants that must hold after every step of every run.
 
-No address has two containers, no range has two owners, and IPAM is bootstrapped once, unless a user forced it
-or a disk was lost. What a daemon acknowledged survives its restart. No daemon spins in a loop. Memory limits
-and the isolation of DNS answers are checked at intervals.
+- No address has two containers, no range has two owners, and IPAM is bootstrapped only once. A forced removal
+  or a lost disk can *excuse* a violation of these.
+- What a daemon acknowledged survives its restart.
+- No daemon spins in a loop.
+- A daemon's memory is limited, and its DNS answers do not cross networks. These two are checked only at
+  intervals.
 """
 
 from collections import Counter, defaultdict
@@ -30,14 +33,14 @@ CHECK_INTERVAL = 60.0
 """Seconds between two checks of a daemon's memory usage."""
 
 CHECKED_TOGETHER = 50
-"""Daemons checked in that time: all of them, except in large clusters."""
+"""The number of daemons that are checked in each interval. In larger clusters, groups take turns."""
 
 
 class Invariants:
-    """The simulator calls a method for each thing that happens; one that breaks an invariant raises.
+    """Observes all machines (``users.Watcher``), and raises ``Violation`` when an event breaks an invariant.
 
-    Once ``excuse`` has a reason, no address has to be unique. ``excuse_host`` does that for the addresses of
-    one host. Excused duplicates are counted, but are not a violation.
+    Duplicate addresses can be excused: all of them by setting ``excuse`` to a reason, or the addresses of one
+    host by ``excuse_host``. Excused duplicates are counted, but are not a violation.
     """
 
     def __init__(self, settings: Settings, log: EventLog) -> None:
@@ -51,7 +54,7 @@ class Invariants:
         self._seeds: tuple[PeerName, ...] = ()  # the hosts among which the first ring was divided
         self._owned: dict[PeerName, list[Range]] = {}  # now, according to each host's own ring
         self._ever_owned: set[tuple[PeerName, Range]] = set()  # at any time, according to any host's ring
-        self._removed: set[PeerName] = set()  # their ranges were taken over
+        self._removed: set[PeerName] = set()  # the peers whose ranges were taken over
         # Reasons for duplicate addresses.
         self.disks_lost = 0
         self.excuse = ""  # why no address has to be unique any more
@@ -72,6 +75,7 @@ class Invariants:
         self.after_event: Callable[[Machine], None] = lambda machine: None
         """A further check of a daemon that has handled an event."""
         self.after_refusal: Callable[[Machine, UserRequest, Failed], None] = lambda *_: None
+        """A further check of a request that was refused."""
 
     # -- addresses
 
@@ -110,8 +114,9 @@ class Invariants:
     def excuse_host(self, number: int) -> None:
         """Addresses that this host has ever owned may have two holders from now on.
 
-        A user has overridden its ownership by force, or its disk has lost acknowledged records. Only asking
-        unreachable hosts could prevent duplicates then, and no container would start during a partition.
+        Call this when a user has overridden the host's ownership by force, or its disk has lost acknowledged
+        records. tulle could prevent duplicates then only by asking unreachable hosts, and so could start no
+        container during a partition.
         """
         self._excused_hosts.add(number)
 
@@ -122,6 +127,7 @@ class Invariants:
     # -- requests
 
     def answered(self, machine: Machine, asked: UserRequest, answer: Done | Failed) -> None:
+        """Record the result of a user's request."""
         if isinstance(answer, Failed):
             self.refusals[f"{asked.what}: {answer.error}"] += 1
             self._log.add(machine.number, f"{asked.what} {asked.ident} refused: {answer.error}")
@@ -207,7 +213,7 @@ class Invariants:
             )
 
     def _check_owners(self, name: PeerName, owned: list[Range]) -> None:
-        """No range may belong to two daemons in their own views."""
+        """Check that no other daemon believes it owns a part of what the daemon ``name`` believes it owns."""
         if self.excuse:
             return
         for other, theirs in self._owned.items():

@@ -1,7 +1,8 @@
 """Checks that no frame and no DNS answer crosses networks.
 
 The data path tells networks apart by a number in their containers' MAC addresses, so frames are checked by
-comparing these numbers. A *component* is a group of hosts that can reach each other.
+comparing these numbers. A *component* is a group of hosts that can reach each other. Each check returns a
+description of the first violation, or "".
 """
 
 from collections.abc import Iterable, Sequence
@@ -26,20 +27,22 @@ def isolation_problem(component: Sequence[Machine]) -> str:
 def within_component(
     machine: Machine, component: Sequence[Machine], answer: Iterable[IPv4Address]
 ) -> set[IPv4Address]:
-    """A DNS answer without the legitimate addresses of hosts outside the component.
+    """Remove from a DNS answer the addresses of hosts outside the component, where they are legitimate.
 
-    Those hosts are the last resort for a name without live containers. And a direct path between NAT sites
-    outlasts the relay that connected their daemons, so the names behind it still resolve.
+    That is so in two cases. A name without live containers resolves to the addresses on unreachable hosts, as
+    a last resort. And a direct path between NAT sites outlasts the relay that connected their daemons, so the
+    names on the other site still resolve.
     """
     assert machine.daemon is not None
     directory, inside = machine.daemon.names.directory, {other.name for other in component}
     answer = set(answer)
     origins = {key.origin for address in answer for key in directory.resolving_to(int(address))}
+    # The first case: all addresses are from outside, and none of them is live.
     if origins and origins.isdisjoint(inside) and not any(directory.at(int(address)) for address in answer):
         return set()
     if machine.daemon.reach is not None:  # without frames, there are no direct paths
         return answer
-    beyond = machine.daemon.node.reachable - inside
+    beyond = machine.daemon.node.reachable - inside  # the second case: hosts behind a direct path
     return {
         address for address in answer if any(key.origin not in beyond for key in directory.at(int(address)))
     }
@@ -115,6 +118,7 @@ def _wrong_answers(component: Sequence[Machine]) -> str:
 
 
 def _resolve(machine: Machine, network: Network, client: IPv4Address, hostname: str) -> set[IPv4Address]:
+    """Resolve a name as the container with the address ``client`` on this network would."""
     assert machine.daemon is not None
     foreign_hosts = frozenset(machine.daemon.networks.foreign_hosts(network))
     view = View(frozenset({Zone(zone_of(network.name), network.range, foreign_hosts)}), shared=False)

@@ -4,7 +4,7 @@ A DIRECT frame goes only to a neighbour's own address (``Tables.direct``). A ROU
 ``Tables.routes``, so other hosts may relay it. Each hop uses plain VXLAN, VXLAN inside WireGuard
 (``is_inside``), or the sleeve, through the TAP device.
 
-The containers' only traffic is pings.
+The only traffic of simulated containers is pings.
 """
 
 import math
@@ -29,7 +29,7 @@ _ECHO_HEAD = struct.Struct(">IB")
 _ASK, _ANSWER = 1, 2
 _PING, _PONG = b"ping", b"pong"
 BY_SLEEVE = "0.0.16.0"
-"""The sender's address of frames that the daemon passes to the kernel."""
+"""A made-up sender address for frames that arrive by the sleeve, which the daemon passes to the kernel."""
 SENDER_GRACE = 30.0
 """Seconds for which a former neighbour's frames are still accepted, as in ``core.kernel``."""
 _BULK_PINGS = 10
@@ -52,7 +52,11 @@ class Tap(Protocol):
 
 
 class Kernel:
-    """``tables`` and WireGuard peers stay when a daemon exits; the ``tap`` device does not."""
+    """The data path of one machine.
+
+    ``tables`` and the WireGuard peers stay when a daemon exits. ``tap``, the TAP device through which the
+    kernel passes frames to the daemon, is None without a daemon.
+    """
 
     def __init__(self, addresses: tuple[str, ...], network: Network) -> None:
         self.addresses = addresses
@@ -87,6 +91,7 @@ class Kernel:
                 self.senders[hop.remote_ip] = math.inf
 
     def expire_senders(self) -> None:
+        """Stop accepting frames from former neighbours whose ``SENDER_GRACE`` is over."""
         now = self._network.clock.mono
         if min(self.senders.values(), default=math.inf) <= now:
             self.senders = {address: until for address, until in self.senders.items() if until > now}
@@ -157,8 +162,11 @@ class Kernel:
             self.tap.frame(arrived.encode())
 
     def _answer(self, request: ControlFrame, source: str, relayed: bool) -> None:
-        """Reply to an echo directly if it came from its sender's own address, or by the routes if it was
-        relayed. Imitates ``answer_echo`` in ``host/bpf/control.h``."""
+        """Reply to an echo, as ``answer_echo`` in ``host/bpf/control.h`` does.
+
+        The reply goes directly if the echo came from its sender's own address, and by the routes if it was
+        relayed.
+        """
         magic, _ = _ECHO_HEAD.unpack_from(request.payload)
         payload = _ECHO_HEAD.pack(magic, _ANSWER) + request.payload[_ECHO_HEAD.size :]
         src = ShortId(self.tables.self_id or 0)
@@ -187,8 +195,11 @@ class Kernel:
             self._network.send_frame(source, hop.remote_ip, packet)
 
     def _in_tables(self, source: str) -> str:
-        """A sender's address as the eBPF maps have it. They hold only IPv4, so an IPv6 neighbour has a
-        made-up IPv4 address (``stand_in``). "0.0.0.1" matches no neighbour."""
+        """Convert a sender's address to its form in the eBPF maps.
+
+        The maps hold only IPv4 addresses, so an IPv6 neighbour has a made-up one (``stand_in``). An unknown
+        IPv6 sender gets "0.0.0.1", which matches no neighbour.
+        """
         if not is_ipv6(source):
             return source
         peers = (peer for peer, hop in self.tables.direct.items() if hop.remote_ip == source)

@@ -3,7 +3,8 @@
 The kernel's tables, the disk and the containers survive a crash of the daemon. Of these, only the disk
 survives a power failure.
 
-A command to the daemon's IPAM is a ``UserRequest``, which waits under a ticket number until ``answered``.
+A command to the daemon's IPAM, such as an allocation, is a ``UserRequest``. It stays in ``waiting``, under a
+ticket number, until the daemon calls ``answered``.
 """
 
 import itertools
@@ -35,7 +36,7 @@ from tulle.sim.users import Container, UserRequest, Watcher
 
 
 class Machine:
-    """Outlives its daemons, and records what they acknowledged, so that ``invariants`` can check it."""
+    """A host that outlives its daemons. It records what they acknowledged, for ``invariants`` to check."""
 
     def __init__(
         self, number: int, settings: Settings, network: Network, rng: Random, watcher: Watcher[Machine]
@@ -48,22 +49,22 @@ class Machine:
         self.promised: dict[str, set[IPv4Interface]] = {}
         """Addresses that a daemon has acknowledged, by container: they must survive every crash."""
         self.named: set[tuple[str, str, IPv4Address]] = set()
-        """The acknowledged DNS names: container, host name, address."""
+        """The acknowledged DNS names, as (container id, name without the domain, address)."""
         self.memberships: dict[str, tuple[IsolatedNetwork, IPv4Address]] = {}
         """The isolated network of each container, and its address there."""
-        self.targets: list[str] = []
+        self.targets: list[str] = []  # the hosts that its daemons are configured to dial
         self.waiting: dict[int, UserRequest] = {}
         self.daemon: Daemon | None = None
-        self.clock_offset = 0.0
+        self.clock_offset = 0.0  # the error of the wall clock, in seconds
         self.cpu_delay = 0.0
         """Mean seconds for which a daemon waits for a CPU whenever it wakes up."""
         self.password = settings.password
-        """What a daemon is launched with."""
+        """The password with which the next daemon is launched."""
         self.invitation: Invitation | None = None
         self.fence = -math.inf
         """On an ephemeral host: when its lease ends, and the kernel cuts its containers off."""
         self.reset_unconfirmed = False
-        """A reset handed over the addresses, but no peer confirmed it: it must be repeated."""
+        """Whether ``reset`` has handed over the addresses without a confirmation, and must be repeated."""
         self._settings, self._network, self._rng, self.watcher = settings, network, rng, watcher
         self._cancelled: dict[int, str] = {}  # the containers of cancelled requests, by ticket
         self._tickets = itertools.count(1)
@@ -161,7 +162,10 @@ class Machine:
         address: IPv4Interface | None = None,
         subnet: IPv4Network | None = None,
     ) -> None:
-        """Start a container with a name and this address, or any. Without a daemon nothing happens."""
+        """Start a container with the DNS name ``hostname``. Without a daemon nothing happens.
+
+        It gets ``address``, or else any address of ``subnet``, or else any address of the whole range.
+        """
         daemon = self.daemon
         if daemon is None:
             return
@@ -194,6 +198,7 @@ class Machine:
             self.call(lambda: self._release(ident))
 
     def cancel_request(self, ident: str) -> None:
+        """Cancel the waiting requests of this container."""
         daemon = self.daemon
         for ticket, asked in list(self.waiting.items()):
             if asked.ident == ident and daemon is not None:
@@ -287,6 +292,7 @@ class Machine:
     # -- told by the daemon
 
     def answered(self, answer: Done | Failed) -> None:
+        """Complete a request. If it was refused or cancelled, release any address that it has left behind."""
         ticket = answer.ticket
         asked = self.waiting.pop(ticket, None)
         if asked is None:
@@ -325,6 +331,7 @@ class Machine:
             self._network.clock.call_after(0, self._leave, daemon, may_wipe)
 
     def _attach(self, asked: UserRequest, interface: IPv4Interface) -> None:
+        """Connect a container that has got its address, advertise it, and register its DNS names."""
         daemon, ident = self.daemon, asked.ident
         assert daemon is not None
         container = self.containers.get(ident)
@@ -373,7 +380,7 @@ class Machine:
             self.watcher.released(self, ident, interface)
 
     def _describe_networks(self, daemon: Daemon) -> None:
-        """Tell the others about the containers, and which networks and addresses they use."""
+        """Tell the other hosts about the containers, and which networks and addresses they use."""
         for ident, container in self.containers.items():
             endpoint = EndpointRecord(addresses=tuple(str(each.ip) for each in sorted(container.addresses)))
             daemon.node.containers.put(
@@ -406,6 +413,7 @@ class Machine:
         self.named = {entry for entry in self.named if entry[0] != ident}
 
     def _leave(self, daemon: Daemon, may_wipe: bool) -> None:
+        """Finish a ``reset``: wipe the host if ``may_wipe`` is set, or if no other host owns ranges."""
         if self.daemon is not daemon:
             return
         if may_wipe or not self._has_peers(daemon):

@@ -30,9 +30,9 @@ def memory_limit(daemon: Daemon, hosts: int, waiting: int) -> int:
 
 
 def memory_objects(node: object) -> int:
-    """The number of objects in all collections that can be reached from here; 64 bytes count as one.
+    """Count the elements of all collections that are reachable from ``node``.
 
-    Objects of the simulator are not counted.
+    Every 64 bytes of a string count as one more element. Objects of the simulator are not counted.
     """
     seen: set[int] = set()
     total, waiting = 0, [node]
@@ -45,9 +45,9 @@ def memory_objects(node: object) -> int:
         if kind in _TEXTS:
             total += len(value) // _BYTES_PER_OBJECT  # type: ignore[arg-type]
             continue
-        counts, look = _reader(kind)
-        inside = look(value)
-        total += len(inside) if counts else 0
+        is_collection, read_contents = _reader(kind)
+        inside = read_contents(value)
+        total += len(inside) if is_collection else 0
         waiting += inside
     return total
 

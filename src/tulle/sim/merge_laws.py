@@ -1,4 +1,8 @@
-"""Checks the CRDT laws: the result of merging gossip depends neither on order nor on repetition."""
+"""Checks the CRDT laws: the result of merging gossip depends neither on order nor on repetition.
+
+It merges the states of all daemons twice, once in order and once shuffled with repetitions, and compares the
+results.
+"""
 
 from collections.abc import Sequence
 from random import Random
@@ -18,7 +22,7 @@ BYSTANDER = PeerName(0xFFFF_FFFF_FFF0)
 
 
 def order_dependence(daemons: Sequence[Daemon], rng: Random, now: Instant) -> str:
-    """The channel whose result depends on the order of its messages, or on repetitions; empty if none."""
+    """Check the topology, the IPAM ring and the DNS names. Returns the first problem, or ""."""
     order = list(daemons)
     again = [*order, *rng.sample(order, len(order))]
     rng.shuffle(again)

@@ -11,8 +11,10 @@ SAMPLED_HOSTS = 25
 
 @dataclass(slots=True)
 class Figures:
-    """One value per sample. ``waiting``: users' pending requests. ``reach``: to which share of the running
-    hosts a host has a route, on average.
+    """The time series of a run, with one value for each sample. ``TITLES`` describes them.
+
+    ``seconds`` has the virtual time of each sample. ``reach`` is the fraction of the other running hosts to
+    which a host has a route, on average.
     """
 
     seconds: list[float] = field(default_factory=list)
@@ -45,10 +47,8 @@ class Observer:
 
     def _sample(self, world: World) -> None:
         figures, running = self.figures, world.running()
-        sent, self._total_bytes_before = (
-            world.network.total_bytes - self._total_bytes_before,
-            world.network.total_bytes,
-        )
+        total_bytes = world.network.total_bytes
+        sent, self._total_bytes_before = total_bytes - self._total_bytes_before, total_bytes
         figures.seconds.append(world.clock.mono)
         figures.daemons.append(len(running))
         figures.bytes_per_peer.append(sent / self._interval / max(1, len(running)))

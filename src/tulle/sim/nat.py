@@ -28,7 +28,7 @@ def can_meet(kind: Kind, other: Kind) -> bool:
 
 
 _Flow = tuple[UdpAddress, UdpAddress | None]
-"""What gets an outside port of its own: an inside address and, for symmetric NAT only, a destination."""
+"""The key of a mapping: an inside address and, for symmetric NAT only, a destination."""
 
 
 @dataclass(slots=True)
@@ -51,8 +51,8 @@ class Nat:
         self.kind, self.outside, self.lifetime, self.hairpin = kind, outside, lifetime, hairpin
         self._mappings: dict[int, _Mapping] = {}
         self._ports: dict[_Flow, int] = {}
-        self._oldest_use = 0.0  # no mapping is older, so ``_expire`` rarely has to look
-        self._next = FIRST_PORT
+        self._oldest_use = 0.0  # no mapping was last used before this, so ``_expire`` rarely has to scan
+        self._next = FIRST_PORT  # counts up, to give new mappings unused ports
         self._former_ports: dict[_Flow, int] = {}  # from before a restart that ``keeps_ports``
         self.restarts = 0
 
@@ -85,13 +85,13 @@ class Nat:
         return inside
 
     def seen_as(self, source: UdpAddress, target: UdpAddress, now: float) -> UdpAddress | None:
-        """The result of ``outward`` if the mapping exists; creates and renews no mapping."""
+        """A dry run of ``outward``, which creates and renews no mapping; None if there is no mapping."""
         self._expire(now)
         port = self._ports.get(self._flow(source, target))
         return None if port is None else UdpAddress(self.outside, port)
 
     def forwards_to(self, source: UdpAddress, port: int, now: float) -> UdpAddress | None:
-        """The result of ``inward``; creates and renews no mapping."""
+        """A dry run of ``inward``, which renews no mapping."""
         self._expire(now)
         mapping = self._mappings.get(port)
         return mapping.inside[0] if mapping is not None and self._admits(mapping, source) else None

@@ -31,7 +31,7 @@ SYN_TIMES = (0.0, 1.0, 3.0)
 """When the kernel sends the first packet of a connection, in seconds after the attempt began."""
 
 _SEGMENT_PAYLOAD = MSS - 12
-"""Without the timestamp option."""
+"""Bytes of data in a TCP segment; the timestamp option takes 12 bytes."""
 
 WINDOW = 256 * 1024
 """Limit for the bytes of one stream that are in flight; then its sender has to wait."""
@@ -43,7 +43,11 @@ MAX_RETRANSMISSION_DELAY = 8.0
 
 
 class Network:
-    """Without ``rng``, waiting data is retransmitted immediately, and connections never time out."""
+    """Carries streams and frames between the hosts, with the delays and faults of ``paths``.
+
+    ``rng`` randomizes TCP's timers. Without it, waiting data is retransmitted immediately, and connections
+    never time out.
+    """
 
     def __init__(self, quality: Quality | None = None, rng: Random | None = None) -> None:
         self.clock = Clock()
@@ -67,7 +71,10 @@ class Network:
         return self.bytes_sent.total()
 
     def count_keep_alives(self, seconds: float) -> None:
-        """Each open end of a connection sends a packet every ``KEEP_ALIVE`` seconds."""
+        """Add the keep-alive packets of this many seconds to the traffic statistics; they are not simulated.
+
+        Each open end of a connection sends one every ``KEEP_ALIVE`` seconds.
+        """
         for end in self._ends.values():
             self.internet.overhead.add(end.ip, seconds / KEEP_ALIVE, TCP_HEADERS)
 
@@ -89,7 +96,7 @@ class Network:
         """A host changes an address. Nothing responds at the old address, and its connections just stop."""
         self._kernels[new] = self._kernels.pop(old)
         if old in self._hosts:
-            self._hosts[new] = self._hosts[old]  # the old entry lets its pending dials time out
+            self._hosts[new] = self._hosts[old]  # the old entry stays, so that dials from it can time out
         for end in self._ends.values():
             if end.ip == old and end.peer is not None:
                 end.severed = end.peer.severed = True
@@ -111,7 +118,7 @@ class Network:
                 end.host.closed(end.connection, "connection reset")
 
     def sever_translated(self, inside: Set[str]) -> None:
-        """The router of these hosts forgets their connections, and tells neither end."""
+        """The NAT router of the hosts ``inside`` forgets their connections, and tells neither end."""
         for end in self._ends.values():
             if end.peer is not None and (end.ip in inside) != (end.peer.ip in inside):
                 end.severed = end.peer.severed = True
@@ -363,7 +370,7 @@ class Network:
             peer.host.writable(peer.connection)
 
     def _answer_with_reset(self, end: End, data: bytes | None) -> None:
-        """Reply to data for a closed end with a reset, if the machine is on."""
+        """Reply with a reset to data that has arrived at the closed ``end``, if its machine is on."""
         peer = end.peer
         if data is None or peer is None or not peer.open or not self.listens(end.ip):
             return

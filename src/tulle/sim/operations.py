@@ -15,7 +15,7 @@ from tulle.sim.world import World
 class Operation:
     """An event at one moment. Hosts are given by their numbers.
 
-    ``is_check`` marks the operations in ``checks``, which assert something. Shrinking never removes them.
+    ``is_check`` marks operations that assert something (``checks``). Shrinking never removes them.
     """
 
     is_check: ClassVar[bool] = False
@@ -65,7 +65,7 @@ class Stall(Operation):
 
 @dataclass(frozen=True, slots=True)
 class CpuDelay(Operation):
-    """From now on, the daemon waits for a CPU for about so long whenever it wakes up."""
+    """From now on, the daemon waits about this many seconds for a CPU whenever it wakes up."""
 
     host: int
     seconds: float
@@ -86,6 +86,8 @@ class Snapshot(Operation):
 
 @dataclass(frozen=True, slots=True)
 class DiskFull(Operation):
+    """From now on, every write of this host fails; with ``full=False``, writes succeed again."""
+
     host: int
     full: bool = True
 
@@ -95,7 +97,7 @@ class DiskFull(Operation):
 
 @dataclass(frozen=True, slots=True)
 class SlowDisk(Operation):
-    """From now on, each write of a host takes so long."""
+    """From now on, each write of this host takes this many seconds."""
 
     host: int
     seconds: float
@@ -120,8 +122,10 @@ class Clock(Operation):
 
 @dataclass(frozen=True, slots=True)
 class Partition(Operation):
-    """Only hosts of the same group can reach each other over these families; hosts in no group form one more
-    group."""
+    """Only hosts of the same group can reach each other. Hosts in no group form one more group.
+
+    ``families``: the IP versions that are affected: "4", "6" or "46".
+    """
 
     groups: tuple[tuple[int, ...], ...]
     families: str = "46"
@@ -149,6 +153,8 @@ class Block(Operation):
 
 @dataclass(frozen=True, slots=True)
 class Unblock(Operation):
+    """Ends a ``Block``."""
+
     source: int
     target: int
 
@@ -160,7 +166,7 @@ class Unblock(Operation):
 
 @dataclass(frozen=True, slots=True)
 class CutLinks(Operation):
-    """No packet passes between these hosts and the others that are listed, until ``Heal``."""
+    """No packet passes between any of ``hosts`` and any of ``others``, until ``Heal``."""
 
     hosts: tuple[int, ...]
     others: tuple[int, ...]
@@ -237,7 +243,7 @@ class Degrade(Operation):
 
 @dataclass(frozen=True, slots=True)
 class LimitMtu(Operation):
-    """All paths of a host drop larger packets, until ``Heal``. ``icmp``: senders get an ICMP error."""
+    """All paths of a host drop packets above ``mtu``, until ``Heal``. ``icmp``: senders get an ICMP error."""
 
     host: int
     mtu: int
@@ -261,8 +267,12 @@ class Readdress(Operation):
 
 @dataclass(frozen=True, slots=True)
 class RestartRouter(Operation):
-    """The router of a site (counted from 1) restarts, and loses all mappings. It silently drops the
-    segments of earlier TCP connections. If it ``keeps_ports``, as Linux does, UDP shows no change."""
+    """The NAT router of a site (counted from 1) restarts, and loses all mappings.
+
+    It silently drops the segments of earlier TCP connections. ``new_address``: it gets another outside
+    address. ``keeps_ports``: UDP flows get their old outside ports again, as on Linux, so they notice no
+    change.
+    """
 
     site: int
     new_address: bool = False
@@ -303,7 +313,7 @@ class Launch(Operation):
 
 @dataclass(frozen=True, slots=True)
 class LaunchMany(Operation):
-    """So many containers without names start."""
+    """``count`` containers without DNS names start."""
 
     host: int
     count: int
@@ -364,7 +374,7 @@ class Traffic(Operation):
 
 @dataclass(frozen=True, slots=True)
 class Rmpeer(Operation):
-    """``tulle host rm`` for another host, with its peer ID at the beginning of the run."""
+    """``tulle host rm`` on ``host``. It removes the peer ID that the host ``peer`` had when the run began."""
 
     host: int
     peer: int

@@ -1,4 +1,4 @@
-"""What simulated hosts send to each other, and how much of it."""
+"""The frames that simulated hosts send through tunnels, and the statistics of tulle's own traffic."""
 
 from collections import defaultdict
 from dataclasses import dataclass, field
@@ -6,12 +6,12 @@ from dataclasses import dataclass, field
 from tulle.datapath.tap_frame import ControlFrame
 
 HOPS = 16
-"""Relays that a frame may pass."""
+"""Maximum number of relays that a frame may pass."""
 CONTAINER_ETHERTYPE = 0x0800
 
 ETHERNET_HEADER = 14
 TCP_HEADERS, UDP_HEADERS = 66, 42
-"""Bytes on an Ethernet link, with IPv4."""
+"""Bytes of all headers of a packet on an Ethernet link, with IPv4. The same holds for the next three."""
 VXLAN_HEADERS = UDP_HEADERS + 8 + 14
 WIREGUARD_HEADERS = VXLAN_HEADERS + 60
 SLEEVE_HEADERS = UDP_HEADERS + 36
@@ -32,10 +32,10 @@ class Packet:
 
 @dataclass(slots=True)
 class Overhead:
-    """All that hosts have sent, except the frames of containers."""
+    """Counts the traffic that tulle itself causes: all that hosts send, except the frames of containers."""
 
     packets: defaultdict[str, float] = field(default_factory=lambda: defaultdict(float))
-    """By the address of their sender."""
+    """The number of packets, by the address of their sender."""
     size: float = 0
     """Bytes, with Ethernet headers."""
 

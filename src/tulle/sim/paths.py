@@ -32,9 +32,11 @@ MTU_EXPIRY = 600.0
 
 
 class Paths:
-    """Hosts are identified by their IP addresses.
+    """The faults of the underlay, and what they do to a packet. Hosts are identified by their IP addresses.
 
-    A packet passes if both hosts are in the same group, and this direction is not blocked.
+    A packet passes if both hosts are in the same group of a partition, and its direction is not blocked.
+    Firewalls can also drop one kind of traffic: *streams* (TCP), *tunnels* (the kernel's plain VXLAN), or
+    *datagrams* (other UDP).
     """
 
     def __init__(self, quality: Quality, rng: Random) -> None:
@@ -43,17 +45,19 @@ class Paths:
         self.datagrams = 0
         """How many frames and datagrams were sent."""
         self._blocked: set[tuple[str, str]] = set()
-        self._groups: dict[str, int] = {}
+        self._groups: dict[str, int] = {}  # each host's side of the partition
         self._no_tunnels: set[frozenset[str]] = set()
         self._no_datagrams: set[frozenset[str]] = set()
         self._no_streams: set[frozenset[str]] = set()
         self._uplink_qualities: dict[str, Quality] = {}
         self._uplink_mtus: dict[str, int] = {}
-        self._sends_icmp: set[str] = set()
+        self._sends_icmp: set[str] = set()  # the hosts whose uplink reports packets that are too large
         self._learned_mtus: dict[tuple[str, str], tuple[int, float]] = {}
-        """By source and target: what the source's kernel knows, and until when. It outlasts ``heal``."""
+        """By source and target: the path MTU that the source's kernel has learned from ICMP, and when it
+        expires. It outlasts ``heal``.
+        """
 
-    # -- what is wrong with them
+    # -- faults
 
     def set_quality(self, quality: Quality) -> None:
         self._quality = quality
@@ -135,7 +139,11 @@ class Paths:
         return min(mtus.get(first, ETHERNET_MTU), mtus.get(other, ETHERNET_MTU)) if mtus else ETHERNET_MTU
 
     def fits_tunnel(self, source: str, target: str, size: int, now: float) -> bool:
-        """Whether a VXLAN packet is small enough. The sleeve's probes ignore what the kernel has learned."""
+        """Whether a VXLAN packet fits both the path's MTU and the MTU that its sender has learned.
+
+        A packet that is too large may cause an ICMP error, from which the kernel learns. This applies only to
+        VXLAN: the sleeve's probes ignore what the kernel has learned.
+        """
         learned, until = self._learned_mtus.get((source, target), (ETHERNET_MTU, 0.0))
         if now < until and size > learned:
             return False

@@ -10,7 +10,10 @@ from tulle.sim.settings import Settings
 
 @dataclass(frozen=True, slots=True)
 class Step:
-    """``do`` happens at second ``at`` of the schedule, whose time stands still while a check waits."""
+    """The operation ``do`` happens at second ``at`` of the schedule.
+
+    A check that waits for a condition delays all later steps by as much.
+    """
 
     at: float
     do: Operation
@@ -77,8 +80,9 @@ class Plan:
         return ident
 
     def launch_chosen(self, host: int, hostname: str, apart: bool = False) -> None:
-        """Like ``launch``, with an address chosen from the host's ranges, or in a new subnet of them
-        (``apart``)."""
+        """Like ``launch``, but the user chooses the address or, with ``apart``, a subnet
+        (``LaunchChosen``).
+        """
         self._count += 1
         self._containers.append((host, f"c{self._count}"))
         self.do(LaunchChosen(host, f"c{self._count}", hostname, apart))

@@ -9,7 +9,7 @@ _WIDTH, _HEIGHT, _MARGIN = 640, 140, 6
 
 
 def squeeze(values: Sequence[float], width: int) -> list[float]:
-    """At most ``width`` values: the means of equal parts."""
+    """Reduce a series to at most ``width`` values, by averaging equal parts of it."""
     if len(values) <= width:
         return list(values)
     edges = [round(position * len(values) / width) for position in range(width + 1)]

@@ -1,4 +1,7 @@
-"""Runs a scenario with one seed; the result is always the same."""
+"""Runs a scenario with one seed. The same seed always gives the same result.
+
+A run plays the scenario's schedule, then ends all faults, and checks that the cluster recovers.
+"""
 
 import traceback
 from collections.abc import Callable, Sequence
@@ -39,8 +42,9 @@ class Outcome:
 
 
 RECONNECT_TIME = 20.0
-"""Seconds after which all hosts have connected again, and hosts that bootstrapped IPAM separately are
-known."""
+"""Seconds from the end of all faults until all hosts have connected again. Only then is it clear which hosts
+have bootstrapped IPAM separately.
+"""
 
 
 def planned(scenario: Scenario, seed: int) -> tuple[Settings, list[Step]]:
@@ -57,7 +61,10 @@ def run(
     logged: bool = False,
     observe: Callable[[World], None] = lambda world: None,
 ) -> Outcome:
-    """Run a scenario; ``steps`` replace its schedule, ``logged`` keeps a log, ``observe`` gets the world."""
+    """Run a scenario. ``steps`` replace its schedule, and ``logged`` keeps a log.
+
+    ``observe`` is called with the world before the first step.
+    """
     settings, planned_steps = planned(scenario, seed)
     world = World(settings, f"{scenario.name}/{seed}", logged)
     observe(world)
@@ -103,8 +110,10 @@ def play(world: World, steps: Sequence[Step]) -> None:
 
 
 def recover(world: World, within: float) -> None:
-    """End all faults, and check that all hosts agree and that requests complete once the ranges of lost hosts
-    were taken over. Raises Violation."""
+    """End all faults, and check that all hosts agree. Raises Violation.
+
+    Then take over the ranges of lost hosts, as an operator would, and check that all requests complete.
+    """
     _end_faults(world)
     _reunite(world, within)
     operator = min(world.machines.keys() - world.revoked)
@@ -127,11 +136,10 @@ def _end_faults(world: World) -> None:
 def _reunite(world: World, within: float) -> None:
     """Wait until all hosts agree. Requests may still wait for the addresses of lost hosts."""
     healed_at = world.clock.mono
-    # It returns what still differs.
-    agree_by_themselves = not await_one_state(world, RECONNECT_TIME, answered=False)
+    difference = await_one_state(world, RECONNECT_TIME, answered=False)
     time_to_agree = world.clock.mono - healed_at
     world.clock.run_until(healed_at + RECONNECT_TIME)
     world.reset_divided()  # reset the hosts that have bootstrapped IPAM separately, as an operator would
     Converge(within, answered=False).apply(world)
-    if agree_by_themselves:  # ``Converge`` began too late to measure the time
+    if not difference:  # the hosts had agreed before ``Converge`` began, so it has measured too little
         world.convergence_times[-1] = time_to_agree

@@ -15,7 +15,7 @@ from tulle.sim.paths import Quality
 PORT = 6783
 DOMAIN = "tulle.internal."
 UNIVERSE = IPv4Network("10.32.0.0/20")
-WIRES = Quality(latency=0.002, spread=0.004)
+WIRES = Quality(latency=0.002, spread=0.004)  # a LAN
 WAN = Quality(latency=0.026, spread=0.004, loss=0.01)
 
 
@@ -24,7 +24,7 @@ class Site:
     """Hosts behind one router. ``kind``: its NAT type; None: it translates no addresses. ``lifetime``: the
     seconds after which an idle mapping expires. ``hairpin``: its hosts can send to its outside address.
 
-    Without a ``subnet`` of their own, they are in 10.0.0.0/8 like hosts without a site. Sites with NAT may
+    Without a ``subnet``, the site's hosts are in 10.0.0.0/8 like hosts without a site. Sites with NAT may
     have the same subnet, and their hosts then have the same addresses.
     """
 
@@ -37,13 +37,16 @@ class Site:
 
 @dataclass(frozen=True, slots=True)
 class Settings:
-    """``hosts`` are numbered from 1. Times are in seconds. The tuples list host numbers."""
+    """A cluster of ``hosts`` hosts, which are numbered from 1. Times are in seconds.
+
+    The tuples of integers list host numbers: the hosts to which the setting applies.
+    """
 
     hosts: int = 3
     universe: IPv4Network = UNIVERSE  # the address range
     quality: Quality = WIRES
-    targets: int | None = None  # to how many of the first hosts all others connect; None: to all
-    links: int = 0  # instead, each host connects to this many random hosts, and all are connected
+    targets: int | None = None  # each host dials the hosts 1 to ``targets``; None: all hosts
+    links: int = 0  # if set, each host instead dials up to this many: the previous and random earlier hosts
     quorum_of: int | None = None  # the cluster size that the IPAM bootstrap election assumes
     seeds: tuple[int, ...] = ()  # they share the range from the start, without an election
     observers: tuple[int, ...] = ()  # they take no part in the election
@@ -61,11 +64,11 @@ class Settings:
     both: tuple[int, ...] = ()  # they are dual-stack; all other hosts have only IPv4
     full_mesh_limit: int = FULL_MESH_LIMIT  # a larger cluster is a partial mesh
     wireguard: bool = False  # kernels have WireGuard; it needs ``frames``, ``sleeve`` and a ``password``
-    without_kernel_relays: tuple[int, ...] = ()  # they neither use nor offer them
+    without_kernel_relays: tuple[int, ...] = ()  # they neither use nor offer kernel relays
     readdressed: tuple[int, ...] = ()  # a host is listed once for each change of its IPv4 address
 
     def addresses(self, number: int, families: str = "46") -> tuple[str, ...]:
-        """The addresses of host ``number`` that belong to these families."""
+        """The addresses of host ``number`` with these IP versions: "4", "6" or "46"."""
         has = "6" if number in self.ipv6 else "4"
         if number in self.both:
             has = "46"
@@ -91,11 +94,11 @@ class Settings:
         return ip_of(number), 8
 
     def target(self, number: int) -> str:
-        """What users call host ``number``: its address, or its name if there are hosts with IPv6."""
+        """How other hosts dial host ``number``: by its address, or by its name if any host has IPv6."""
         return f"h{number}" if self.ipv6 or self.both else without_site(self._ipv4(number)[0])
 
     def paths(self, one: int, other: int) -> list[tuple[str, str]]:
-        """The addresses with which one host sends to another, for each common family."""
+        """The (source, destination) addresses from ``one`` to ``other``, for each common IP version."""
         by_family = ((self.addresses(one, family), self.addresses(other, family)) for family in "46")
         return [(source[0], target[0]) for source, target in by_family if source and target]
 
@@ -109,7 +112,7 @@ class Settings:
 
 
 def name_of(number: int, life: int = 0) -> PeerName:
-    """The peer ID of host ``number``; ``life`` counts how often it has lost its disk, and with it its ID."""
+    """The peer ID of host ``number``. A host that loses its disk gets a new ID, with a higher ``life``."""
     return PeerName((life << 20) + number)
 
 

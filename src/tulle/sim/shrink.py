@@ -55,7 +55,7 @@ def kind_of(failure: str) -> str:
 
 
 def _until_failure(steps: list[Step], fails: Callable[[Sequence[Step]], bool]) -> list[Step]:
-    """The shortest prefix of the schedule that fails."""
+    """The shortest prefix of the schedule that fails, by binary search."""
     too_short, enough = -1, len(steps)
     while enough - too_short > 1:
         middle = (too_short + enough) // 2
@@ -69,7 +69,7 @@ def _until_failure(steps: list[Step], fails: Callable[[Sequence[Step]], bool]) -
 def _drop_portions(
     steps: list[Step], portion: int, fails: Callable[[Sequence[Step]], bool], may_go_on: Callable[[], bool]
 ) -> list[Step]:
-    """Try to remove each group of ``portion`` steps, from the end, where fewer steps depend on them.
+    """Try to remove each group of ``portion`` steps. Begin with the last, on which the fewest depend.
 
     Checks are never removed.
     """

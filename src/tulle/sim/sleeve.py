@@ -2,8 +2,9 @@
 
 Nothing is really encrypted: a relayed packet carries its end-to-end secret, and the destination compares it.
 
-A datagram names its path by the receiver's index. During a key renewal, several ``Pairing``s of both hosts'
-keys are valid.
+Each end of a path has its own number for it, the *index*. A datagram carries the receiver's index. An
+end-to-end secret comes from a ``Pairing``: one key of each host. During a key renewal, several pairings are
+valid.
 """
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -45,7 +46,7 @@ class _Path:
 
 
 class SimulatedSleeve:
-    """``report`` gets messages and packets."""
+    """Executes the node's sleeve commands. ``report`` is called with each message or frame that arrives."""
 
     def __init__(
         self,
@@ -95,6 +96,7 @@ class SimulatedSleeve:
                 }
 
     def take(self, datagram: Datagram, source: UdpAddress) -> None:
+        """A datagram has arrived at one of our sockets."""
         path = self._by_index.get(datagram.index)
         if path is not None:
             path.received += 1
@@ -113,8 +115,11 @@ class SimulatedSleeve:
     # -- frames
 
     def send_packet(self, packet: Packet, neighbour: ShortId) -> None:
-        """Send a frame to a neighbour. If the neighbour is a relay, the first sender encrypts the frame end
-        to end, or drops it without a key. Imitates ``host.sleeve.sleeve.Sleeve._send_frames``."""
+        """Send a frame to a neighbour. Imitates ``host.sleeve.sleeve.Sleeve._send_frames``.
+
+        If the neighbour is only a relay, the host where the frame starts encrypts it end to end. If that host
+        lacks the destination's key, it drops the frame.
+        """
         frame = packet.frame
         if neighbour != frame.dst:
             self._relayed.add((frame.src, frame.dst))
@@ -126,13 +131,13 @@ class SimulatedSleeve:
         if target is not None and (source := self._source(target.endpoint)) is not None:
             path = self._paths[target.path]
             path.sent += 1
-            path.small += not packet.is_from_container  # pings stand for traffic of any size
+            path.small += not packet.is_from_container  # a ping stands for container traffic of any size
             self._internet.overhead.add_tunnelled(source.ip, packet, SLEEVE_HEADERS)
             datagram = Datagram(path.format.send_index, path.sent, b"", MIN_DATAGRAM_SIZE, packet)
             self._internet.send(source, target.endpoint, datagram)
 
     def relays_plaintext(self, host: ShortId) -> bool:
-        """Whether own frames for this host are passed to a relay without end-to-end encryption."""
+        """Whether our frames for ``host`` are passed to a relay without end-to-end encryption."""
         return self._end_to_end is None or self._names.get(host) in self._end_to_end.keyless
 
     def secret_for(self, host: ShortId) -> bytes | None:

@@ -7,7 +7,7 @@ from tulle.sim.clock import Clock
 
 @dataclass(frozen=True, slots=True)
 class Line:
-    """``host`` None: the event concerns the cluster. ``at`` in seconds since the beginning."""
+    """One log line. ``at``: its virtual time. ``host``: the host's number; None for the whole cluster."""
 
     at: float
     host: int | None
@@ -19,7 +19,7 @@ class Line:
 
 
 class EventLog:
-    """Log lines in order of time; kept only if needed."""
+    """Log lines in order of time. They are discarded unless the log is ``enabled``."""
 
     def __init__(self, clock: Clock, enabled: bool) -> None:
         self._clock, self._enabled = clock, enabled

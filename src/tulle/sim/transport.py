@@ -1,7 +1,7 @@
 """A simulated transport that asks the simulated underlay instead of sending frames.
 
-The real transport probes each path with two echoes per second. With 300 hosts, that would take nearly all
-the time of a simulation. This transport reports what they would find, with the same delay.
+The real transport probes each path with two echoes per second. With 300 hosts, that would take nearly all the
+time of a simulation. This transport reports what the echoes would find, with the same delay.
 """
 
 from collections.abc import Callable, Mapping, Set
@@ -25,7 +25,7 @@ from tulle.mtu import DEFAULT_MTU
 FOUND_AFTER = 0.05
 """Seconds until echoes have shown that a path works."""
 LOST_AFTER = 1.6
-"""Seconds until enough echoes have gone without a reply."""
+"""Seconds until missing echo replies have shown that a path is broken."""
 
 
 @dataclass(slots=True)

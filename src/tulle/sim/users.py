@@ -8,8 +8,6 @@ from typing import Protocol
 
 from tulle.ipam.allocator_events import Done, Failed
 
-"""A machine."""
-
 
 @dataclass(slots=True)
 class Container:
@@ -33,7 +31,7 @@ class UserRequest:
 
 
 class Watcher[M](Protocol):
-    """Receives the events on all machines."""
+    """Receives the events on all machines; ``invariants`` implements it. ``M`` is the type of a machine."""
 
     def assigned(self, machine: M, ident: str, interface: IPv4Interface) -> None:
         """A container received this address."""

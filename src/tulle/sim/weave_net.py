@@ -1,7 +1,7 @@
-"""Weave Net routers as the others see them: their features, and how they bootstrap IPAM.
+"""Imitates Weave Net routers, by restricting tulle's handshake features and changing its IPAM bootstrap.
 
-They propose a ring as soon as they need one, and count every vote. The number of votes follows from the peers
-that they were launched with. A router without peers bootstraps IPAM alone.
+A Weave Net router proposes a ring as soon as it needs one, and counts the vote of any peer. Its quorum
+follows from the number of peers that it was launched with. A router without peers bootstraps IPAM alone.
 """
 
 from collections.abc import Mapping, Set
@@ -14,6 +14,7 @@ from tulle.mesh.wire_protocol.weave.session import WeaveSession
 from tulle.sim.counting_allocator import CountingAllocator
 
 FEATURES = ("PeerNameFlavour", "Name", "NickName", "UID", "ConnID", "ShortID", "Trusted", "Overlays")
+"""The handshake features that Weave Net knows."""
 
 
 class WeaveNetSession(WeaveSession):
@@ -42,7 +43,7 @@ class WeaveNetElection(Election):
 
 
 class WeaveNetAllocator(CountingAllocator):
-    """An allocator with that election."""
+    """An allocator that uses ``WeaveNetElection``."""
 
     election = WeaveNetElection
 

@@ -1,7 +1,8 @@
 """The WireGuard device of a simulated kernel: peers, roaming endpoints and relays, without handshakes.
 
-Relays work as in ``host.wireguard.relay``: WireGuard sends to an *alias*, an endpoint that stands for a peer
-behind a relay. The first *leg* goes to the relay, which knows each host by a number, its *slot*. It adds
+Kernel relays work as in ``host.wireguard.relay``. For a peer behind a relay, WireGuard sends to an *alias*, a
+made-up endpoint. The packet then travels in two *legs*: to the relay, and from there to the peer. It carries
+the *slots* of its sender and receiver, the numbers by which the relay knows them. The relay adds
 ``FORWARDED`` to the sender's slot, to mark the second leg.
 """
 
@@ -30,7 +31,10 @@ class Leg(NamedTuple):
 
 
 class SimulatedWireguard:
-    """Peers are identified by their addresses inside WireGuard. ``deliver`` gets a packet and its sender."""
+    """One host's device. Peers are identified by their addresses inside WireGuard.
+
+    ``deliver`` is called with each decrypted packet and its sender.
+    """
 
     def __init__(
         self, addresses: tuple[str, ...], internet: Internet, deliver: Callable[[Packet, str], None]
@@ -49,7 +53,9 @@ class SimulatedWireguard:
         self.address, self._configured = address, {}
 
     def use(self, peers: Iterable[WireguardPeer]) -> None:
-        """Configure the peers. A new ``attempt`` recreates a peer, so it forgets a roamed endpoint."""
+        """Configure the peers. If a peer's ``attempt`` has changed, the peer is recreated, and so forgets the
+        endpoint to which it has roamed.
+        """
         before, self._configured = self._configured, {peer.address: peer for peer in peers}
         for address, peer in self._configured.items():
             if before.get(address, peer).attempt != peer.attempt:
@@ -58,6 +64,7 @@ class SimulatedWireguard:
                 self.endpoints[address] = peer.endpoint or self.endpoints.get(address)
 
     def forget_others(self, in_use: Collection[str]) -> None:
+        """Remove the peers that the current daemon has not configured, unless they are ``in_use``."""
         for address in self.endpoints.keys() - self._configured.keys() - set(in_use):
             del self.endpoints[address]
 
@@ -67,7 +74,7 @@ class SimulatedWireguard:
             self._send(leg, Datagram(0, 0, b"", size, packet, (self.address, peer), leg.slots))
 
     def first_leg(self, peer: str) -> Leg | None:
-        """How a packet for this peer leaves."""
+        """The first leg of a packet for this peer: to the peer or to its relay. None if it is dropped."""
         endpoint = self.endpoints.get(peer)
         source = None if endpoint is None else own_address(self.addresses, endpoint.ip)
         if endpoint is None or source is None:

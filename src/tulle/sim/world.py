@@ -19,6 +19,8 @@ from tulle.sim.trace import EventLog, Line
 
 
 class World:
+    """The state of one run. Hosts are identified by their numbers, and the same ``seed`` repeats a run."""
+
     def __init__(self, settings: Settings, seed: str, logged: bool = False) -> None:
         self.settings = settings
         self.network = Network(settings.quality, Random(f"{seed}/network"))
@@ -30,11 +32,11 @@ class World:
         self.seed = seed
         # What has happened so far, for the checks. Hosts are given by their numbers.
         self.convergence_times: list[float] = []
-        self.revoked: set[int] = set()  # ignored in all checks
+        self.revoked: set[int] = set()  # the revoked hosts, which need not converge
         self._old_password: set[int] = set()  # the hosts that missed a password change, having no host key
         self.first_targets: dict[int, list[str]] = {}  # the addresses that each host dialled at first
         self.traffic: dict[tuple[int, int], float] = {}
-        """The hosts whose containers ping each other under a test's ``Monitor``, and since when."""
+        """The pairs of hosts whose containers ping each other, and since when; see ``operations.Traffic``."""
         self.changes = 0
         """How often paths have changed, connections were reset, or daemons have started or stopped."""
         self.silently_restarted_at: dict[int, float] = {}
@@ -83,7 +85,7 @@ class World:
         self.paths_changed()
 
     def rmpeer(self, number: int, peer: int, force: bool) -> None:
-        """A user removes a host."""
+        """A user on host ``number`` removes host ``peer``. Forcing that on a live host excuses duplicates."""
         machine = self.machines[number]
         if machine.daemon is None:
             return
@@ -93,6 +95,7 @@ class World:
         machine.rmpeer(name_of(peer), force)
 
     def reset(self, number: int, force: bool) -> None:
+        """A user makes a host leave the cluster. Forcing that excuses duplicates of its addresses."""
         machine = self.machines[number]
         if force and machine.daemon is not None:
             self.invariants.excuse_host(number)
@@ -164,8 +167,11 @@ class World:
         )
 
     def reset_divided(self) -> None:
-        """If groups of hosts have bootstrapped IPAM separately, reset all but the largest group. Also repeat
-        unconfirmed resets. Then start all missing daemons."""
+        """Repair what only an operator can repair, and start all missing daemons.
+
+        If groups of hosts have bootstrapped IPAM separately, wipe all but the largest group. Also wipe the
+        hosts that have left without a confirmation.
+        """
         groups: dict[tuple[PeerName, ...], list[Machine]] = {}
         for machine in self.running():
             assert machine.daemon is not None
@@ -190,6 +196,7 @@ class World:
         return sorted(owners - {machine.name for machine in self.machines.values()})
 
     def states(self) -> list[Line]:
+        """Log lines with the current state of every host, for a failure report."""
         return [line for machine in self.machines.values() for line in _state_of(self.clock.mono, machine)]
 
     def running(self) -> list[Machine]:

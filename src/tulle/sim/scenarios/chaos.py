@@ -1,4 +1,7 @@
-"""Scenarios: random faults at any moment."""
+"""Scenarios: random faults at any moment.
+
+Each scenario draws its steps from some of the lists below, such as ``NETWORK`` and ``DAEMONS``.
+"""
 
 from collections.abc import Callable
 from ipaddress import IPv4Interface, IPv4Network

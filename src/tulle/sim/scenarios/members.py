@@ -8,8 +8,9 @@ from tulle.sim.settings import Settings
 
 DAY = 86_400.0
 WITNESSES = (1, 2)
-"""Hosts that always run, one on each side. Otherwise a change might be known only to revoked hosts, and
-lost."""
+"""Two hosts that are never restarted or revoked, one on each side of the partition. Without them, a change
+might be known only to revoked hosts, and be lost.
+"""
 
 
 @scenario("revoked-on-two-sides")
@@ -24,7 +25,7 @@ def revoked_on_two_sides(plan: Plan) -> None:
     others = [host for host in plan.hosts if host not in WITNESSES]
     revoked: list[int] = []
     # The hosts on which a user has revoked another host. They are not revoked afterwards.
-    users: set[int] = set()
+    revokers: set[int] = set()
     for _ in range(3):
         plan.rng.shuffle(others)
         cut = plan.rng.randrange(len(others) + 1)
@@ -34,11 +35,11 @@ def revoked_on_two_sides(plan: Plan) -> None:
         for side in (*sides, *sides):
             plan.wait(plan.rng.choice((0.0, 0.01, 1.0, 6.0)))
             user = plan.rng.choice(side)
-            victims = [host for host in others if host != user and host not in users]
+            victims = [host for host in others if host != user and host not in revokers]
             if len(revoked) < 3 and victims and plan.rng.random() < 0.5:
                 victim = plan.rng.choice(victims)
                 plan.do(Revoke(user, victim, _password(plan)))
-                users.add(user)
+                revokers.add(user)
                 if user not in revoked:  # a revoked host's revocation is void
                     revoked.append(victim)
             else:
@@ -60,10 +61,10 @@ def new_password_among_weave_net(plan: Plan) -> None:
     weave_net = tuple(sorted(plan.rng.sample(range(1, 7), 2)))
     plan.cluster(Settings(hosts=6, password=b"first", weave_net=weave_net))
     plan.do(Converge())
-    new = [host for host in plan.hosts if host not in weave_net]
-    plan.do(Rotate(plan.rng.choice(new), _password(plan)))
+    natives = [host for host in plan.hosts if host not in weave_net]
+    plan.do(Rotate(plan.rng.choice(natives), _password(plan)))
     plan.wait(plan.rng.random() * 5)
-    user, victim = plan.rng.sample(new, 2)
+    user, victim = plan.rng.sample(natives, 2)
     plan.do(Revoke(user, victim, _password(plan)), Converge(60))
 
 

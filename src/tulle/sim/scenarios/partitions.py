@@ -11,11 +11,11 @@ from tulle.sim.settings import Settings
 Groups = tuple[tuple[int, ...], ...]
 
 PROVIDED = 12.0
-"""Seconds after which hosts without ranges have received some, even if a request was lost."""
+"""Seconds in which hosts without address ranges get some from other hosts, even if a request is lost."""
 
 
 def set_partitions(hosts: tuple[int, ...]) -> list[Groups]:
-    """All partitions of the hosts: 15 for four hosts."""
+    """All ways to split the hosts into groups: 15 for four hosts."""
     if not hosts:
         return [()]
     first, rest = hosts[0], hosts[1:]
@@ -128,7 +128,7 @@ def partly_connected(plan: Plan) -> None:
     plan.cluster(Settings(hosts=size))
     order = list(plan.hosts)
     plan.rng.shuffle(order)
-    kept = {frozenset(pair) for pair in pairwise(order)}
+    kept = {frozenset(pair) for pair in pairwise(order)}  # an unblocked chain keeps all hosts connected
     for first in plan.hosts:
         for other in plan.hosts:
             if first < other and frozenset((first, other)) not in kept and plan.rng.random() < 0.7:

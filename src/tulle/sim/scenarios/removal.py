@@ -16,6 +16,7 @@ SMALL = IPv4Network("10.32.0.0/26")
 
 
 def _busy_cluster(plan: Plan, hosts: int) -> None:
+    """Start a cluster with the address range ``SMALL``, and two containers on each host."""
     plan.cluster(Settings(hosts=hosts, universe=SMALL))
     plan.do(Converge())
     for host in plan.hosts:
@@ -75,7 +76,7 @@ def rmpeer_by_force(plan: Plan) -> None:
 
 
 def _cluster_without_one(plan: Plan) -> tuple[int, tuple[int, ...]]:
-    """A cluster in which one host was emptied some time ago: that host, and the others."""
+    """Start a cluster, kill one host's daemon and containers, and wait. Returns that host and the others."""
     _busy_cluster(plan, 4)
     victim = plan.some_host()
     others = tuple(host for host in plan.hosts if host != victim)

@@ -1,4 +1,7 @@
-"""Scenarios: NAT and firewalls between hosts."""
+"""Scenarios: NAT and firewalls between hosts.
+
+Two hosts *meet* if they exchange frames without a relay. ``Meet(pairs, seconds)`` checks that.
+"""
 
 from itertools import combinations
 
@@ -37,7 +40,10 @@ def who_meet(settings: Settings) -> Pairs:
 
 
 def _cluster(plan: Plan) -> Pairs:
-    """One host without NAT, to which all connect, and three to five behind NAT."""
+    """Start one host without NAT, to which all connect, and three to five hosts behind NAT.
+
+    Returns the pairs of hosts that can meet.
+    """
     size = plan.rng.randrange(4, 7)
     settings = Settings(hosts=size, targets=1, sleeve=True, sites=some_sites(plan, range(2, size + 1)))
     plan.cluster(settings)
