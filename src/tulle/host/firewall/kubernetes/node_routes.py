@@ -1,14 +1,16 @@
 """Sends connections to the InternalIPs of some Kubernetes nodes through the pod network.
 
 The InternalIP of a node at another site is private or behind a firewall, so the underlay does not reach it.
+``features/kubernetes/node_routes.py`` chooses the nodes, and passes them here as a ``Selection``.
 
 The table ``ip tulle-nodes`` marks each new connection to such an address, after kube-proxy's DNAT. A routing
 rule sends marked packets to that node's address on the pod network, and they are masqueraded, so the replies
 take the same path. Inbound connections and existing TCP connections keep the underlay. All of this works
 while no daemon runs.
 
-A UDP server on 0.0.0.0 replies from the source address of its route to the client. So a second routing table
-gives UDP packets to other nodes the InternalIP as their source.
+A UDP server on 0.0.0.0 replies from the source address of its route to the client. That would be its node's
+address on the pod network, although the client has asked the InternalIP. So a second routing table gives UDP
+packets to other nodes this node's InternalIP as their source.
 
 Functions block, and raise OSError.
 """
@@ -50,9 +52,13 @@ _RULES = RoutingRules((Rule(_ROUTING_TABLE, marks.OF_HOST, marks.MASK),), _ROUTI
 _REPLY_RULES = RoutingRules((Rule(_REPLY_TABLE, incoming="lo", protocol=socket.IPPROTO_UDP),), _REPLY_TABLE)
 _DISCARD, _SSH = 9, 22
 _MANAGEMENT_PORTS = _SSH, 1194, 2379, 2380, 9345, 41641, 51820
-"""SSH, OpenVPN, etcd, RKE2's supervisor, Tailscale and WireGuard must work while the overlay does not."""
+"""SSH, OpenVPN, etcd, RKE2's supervisor, Tailscale and WireGuard. They must work even if the pod network is
+down, so they use the underlay wherever it reaches the node.
+"""
 _BLOCKED = errno.EPERM, errno.EINVAL, errno.EACCES, errno.EHOSTUNREACH, errno.ENETUNREACH
-"""By a firewall; by a route of the type blackhole, prohibit or unreachable; for lack of a route."""
+"""The errors of a blocked ``sendto``, in order: a firewall, a blackhole route, a prohibit route, an
+unreachable route, and no route.
+"""
 _CHAINS = (
     nft.Chain("select"),
     nft.Chain("forwarded", "prerouting", "filter", -99),
@@ -63,12 +69,15 @@ _CHAINS = (
 )
 _ONLINK, _UNICAST = 4, 1
 _HAS_MAC_ADDRESS = 0x02 | 0x04 | 0x08 | 0x10 | 0x80
-"""The states of a neighbour: reachable, stale, delay, probe and permanent."""
+"""The states in which a neighbour entry has a MAC address: reachable, stale, delay, probe and permanent."""
 
 
 class NodeRoutes(msgspec.Struct, frozen=True):
-    """A routing table. ``next_hops``: the address on the pod network for each destination. A
-    ``KernelObject``."""
+    """One routing table with routes to other nodes. A ``KernelObject``.
+
+    ``next_hops``: for each destination, that node's address on the pod network. ``source``: the routes'
+    preferred source address.
+    """
 
     table: int
     bridge: str
@@ -97,22 +106,19 @@ class NodeRoutes(msgspec.Struct, frozen=True):
 
 
 class Selection(NamedTuple):
-    """Which other nodes this node reaches through the pod network, with the table and routes that do it.
-
-    ``next_hops`` has the routed InternalIPs; the underlay reaches the ``public`` ones too. ``nodes``: the
-    addresses of all other nodes on the pod network. Connections from or to the ``underlay_ports`` never take
-    the pod network. ``internal_ip`` is this node's.
-    """
+    """Which other nodes this node reaches through the pod network. The methods build the table and routes."""
 
     bridge: str
-    next_hops: Mapping[IPv4Address, IPv4Address]
-    public: Set[IPv4Address]
-    nodes: Set[IPv4Address]
-    underlay_ports: Set[int]
-    internal_ip: IPv4Address | None
+    next_hops: Mapping[
+        IPv4Address, IPv4Address
+    ]  # each routed InternalIP, with its node's pod network address
+    public: Set[IPv4Address]  # the routed InternalIPs that the underlay reaches too
+    nodes: Set[IPv4Address]  # the addresses of all other nodes on the pod network
+    underlay_ports: Set[int]  # connections from or to these ports never take the pod network
+    internal_ip: IPv4Address | None  # of this node
 
     def kernel_objects(self) -> list[KernelObject]:
-        """With the sysctl, replies pass strict reverse-path filtering."""
+        """The routes and routing rules, and a sysctl that lets replies pass strict reverse-path filtering."""
         routes = NodeRoutes(_ROUTING_TABLE, self.bridge, self.next_hops)
         replies = NodeRoutes(_REPLY_TABLE, self.bridge, {node: node for node in self.nodes}, self.internal_ip)
         return [Sysctl(_source_check(self.bridge), "1"), routes, _RULES, replies, _REPLY_RULES]
@@ -127,7 +133,9 @@ class Selection(NamedTuple):
         return NODES.commands(_CHAINS, self._rules(), sets)
 
     def forget_misrouted_flows(self) -> None:
-        """Delete the UDP conntrack entries with an outdated path, which they keep while the client sends."""
+        """Delete the conntrack entries of UDP flows that take the underlay instead of the pod network, or the
+        reverse. A flow would otherwise keep its old route for as long as the client sends.
+        """
 
         def is_misrouted(entry: conntrack.ConntrackEntry) -> bool:
             if {entry.source.port, entry.translated.port} & self.underlay_ports:
@@ -156,7 +164,7 @@ class Selection(NamedTuple):
         # kube-proxy mistakes a node's address for a pod's, so does not masquerade it for remote backends.
         from_node = [match(meta("iifname"), bridge), TRANSLATED, match(field("ip", "saddr"), "@nodes")]
         yield "source", "replies of backends pass this node", [*from_node, MASQUERADE]
-        # The empty datagrams of ``blocked``.
+        # Drop the empty datagrams that the function ``blocked`` sends on other nodes.
         is_test = [match(field("udp", "dport"), _DISCARD), match(field("udp", "length"), 8)]
         yield "arriving", "tests of other nodes", [*is_test, match(field("ip", "saddr"), "@nodes"), DROP]
         # Without tulle's route, a marked packet would leave unencrypted.
@@ -166,14 +174,16 @@ class Selection(NamedTuple):
 
 
 def existing_next_hops() -> dict[IPv4Address, IPv4Address]:
+    """The routed InternalIPs in the kernel, each with its next hop."""
     with Rtnl() as rtnl:
         return {address: next_hop for address, (next_hop, _) in _read(rtnl, _ROUTING_TABLE).items()}
 
 
 def blocked(routed: Iterable[IPv4Address]) -> list[IPv4Address]:
-    """The addresses to which the kernel refuses to send an empty datagram.
+    """The addresses that this node's own routes or firewall block, found by sending each an empty datagram.
 
-    The first route lookup precedes the mark, and output chains still see the interface of that route.
+    A routed address can still be blocked: the kernel looks up a route before the packet gets its mark, and
+    other firewalls' output chains see the interface of that first route.
     """
     found = []
     with socket.socket(type=socket.SOCK_DGRAM) as sender:
@@ -188,7 +198,7 @@ def blocked(routed: Iterable[IPv4Address]) -> list[IPv4Address]:
 
 
 def lan_of(address: IPv4Address) -> int | None:
-    """The index of the interface that reaches the address without a router."""
+    """The index of the interface that reaches the address without a router; None if there is none."""
     with Rtnl() as rtnl:
         route = rtnl.get(netlink.find_route(address))
     if route is None or route.gateway:
@@ -208,7 +218,7 @@ def link_of_neighbour(address: IPv4Address) -> str:
 
 
 def remove(bridge: str) -> None:
-    """Remove all of this, if it exists."""
+    """Remove the nftables table, the routing rules and the routes, and reset the sysctl."""
     if NODES.exists() and sysctl.read(_source_check(bridge)) is not None:
         sysctl.write({_source_check(bridge): "0"})
     NODES.remove()
@@ -235,7 +245,7 @@ def _read(rtnl: Rtnl, table: int) -> dict[IPv4Address, tuple[IPv4Address, str]]:
 
 
 def _route(kind: int, table: int, address: IPv4Address) -> Request:
-    """The next hop is on-link, because the bridge may not have its own address yet."""
+    """The request for a route to one address. It is on-link, because the bridge may have no address yet."""
     fields = {"family": socket.AF_INET, "dst_len": 32, "proto": KERNEL_PROTOCOL, "type": _UNICAST}
     route = Request(kind, 0, fields | {"flags": _ONLINK if kind == netlink.NEWROUTE else 0}, ())
     return netlink.extend_route(route, destination=str(address), table=table)

@@ -1,10 +1,9 @@
-"""Records in the table ``inet tulle-pods`` what network policies drop.
+"""Records which connections Kubernetes network policies drop, in sets of the table ``inet tulle-pods``.
 
-Only packets that are about to be dropped pass these rules. The kernel counts them in bounded sets, and
-the daemon reads the sets only on request, so a flood causes it no work. Each pod may add new flows only at a
-limited rate: a port scan against one pod does not displace the flows of the others.
-
-Flows are told apart by source, destination, protocol and destination port.
+``pods_policy`` sends a packet through these rules just before it drops it. The rules count the packet for its
+*flow*: its source, destination, protocol and destination port. The sets are bounded, and the daemon reads
+them only on request, so a flood causes the daemon no work. Each pod may add new flows only at a limited rate,
+so a port scan against one pod does not displace the flows of other pods.
 """
 
 import struct
@@ -27,17 +26,17 @@ from tulle.resources.network_policy.ruleset import DIRECTIONS, Address
 RETENTION = 600
 """Seconds for which the kernel keeps a flow after its last packet."""
 MAX_FLOWS = 2048
-"""For each set."""
+"""The size of each set of flows. There is one for each direction and IP version, with and without ports."""
 NEW_FLOWS_PER_MINUTE, NEW_FLOWS_BURST = 20, 100
-"""For each pod and direction."""
+"""The rate limit for recording new flows, for each pod and direction."""
 PROTOCOLS = {4: "ip", 6: "ip6"}
 SUBJECT: Mapping[Direction, str] = {"Egress": "saddr", "Ingress": "daddr"}
-"""The field with the address of the isolated pod."""
+"""For each direction, the header field that has the address of the pod whose policies apply."""
 _SET_FLAGS, _SET_KEY_TYPE, _SET_KEY_LEN, _SET_DESC, _SET_TIMEOUT, _SET_EXPR = 3, 4, 5, 9, 11, 17
 _DESC_SIZE, _ELEM_EXPIRATION, _ELEM_EXPR, _EXPR_NAME, _EXPR_DATA, _COUNTER_PACKETS = 1, 5, 7, 1, 2, 2
 """Netlink attributes, as ``NFTA_*`` in linux/netfilter/nf_tables.h."""
 WITH_COUNTERS = nested(_SET_EXPR, stateful({"counter": None}))
-"""The attribute of a set that counts the lookups of each member."""
+"""The netlink attribute that gives each member of a set a counter of its lookups."""
 
 _INET = nfnetlink.FAMILIES["inet"]
 _ADDRESS_TYPES = {4: IPV4, 6: IPV6}
@@ -46,7 +45,11 @@ _TIMEOUT_AND_DYNAMIC = 0x30
 
 
 class DeniedFlow(NamedTuple):
-    """``port`` is 0 for a protocol without ports. ``age``: the seconds since its last packet."""
+    """A flow whose packets a network policy has dropped.
+
+    ``port``: the destination port; 0 for a protocol without ports. ``age``: the seconds since its last
+    packet.
+    """
 
     direction: Direction
     source: Address
@@ -58,7 +61,10 @@ class DeniedFlow(NamedTuple):
 
 
 def chain_for(direction: Direction) -> str:
-    """The chain that records packets. With "-v4" or "-v6" appended, the set that counts them by pod."""
+    """The name of the chain that records dropped packets.
+
+    With "-v4" or "-v6" appended, it is also the name of the set that counts these packets for each pod.
+    """
     return f"denied-{direction}"
 
 
@@ -82,7 +88,8 @@ def create_requests(table: str = POLICY_TABLE) -> list[Message]:
             sets.append(_dynamic_set(table, flows, types, 2 * address.length + 4 * (len(types) - 2)))
             key = {"concat": fields}
             applies = match(meta("l4proto"), any_of(["tcp", "udp", "sctp"]), "==" if has_port else "!=")
-            # The lookup of a known flow counts the packet, and so does the update that renews its timeout.
+            # A packet of a known flow is counted twice: by the lookup, and by the update that renews the
+            # flow's timeout. ``read_flows`` corrects that.
             count = _update(flows, key, {"counter": None})
             rules.append((chain, "known flow", [applies, match(key, f"@{flows}"), count, RETURN]))
             rules.append((chain, "new flow", [applies, is_within_rate, count, RETURN]))
@@ -106,7 +113,10 @@ def read_flows() -> list[DeniedFlow]:
 
 
 def copy_flows(kernel: NftSocket) -> list[Message]:
-    """The requests that add the current flows to new sets, with their counters and expiration. Blocking."""
+    """Read the recorded flows, and return the requests that add them again after the table is replaced.
+
+    The flows keep their counters and expiration. Blocking.
+    """
     requests: list[Message] = []
     for direction, version, has_port in product(DIRECTIONS, PROTOCOLS, (True, False)):
         name = _flow_set(direction, version, has_port)
@@ -124,7 +134,7 @@ def copy_flows(kernel: NftSocket) -> list[Message]:
 
 
 def read_counts(kernel: NftSocket) -> Counter[tuple[Direction, int]]:
-    """All dropped packets of each isolated pod, by its IPv4 address. Blocking. Raises OSError."""
+    """The number of dropped packets, by direction and the pod's IPv4 address. Blocking. Raises OSError."""
     counts = Counter[tuple[Direction, int]]()
     for direction, version in product(DIRECTIONS, PROTOCOLS):
         for key, count, _ in _members(kernel, f"{chain_for(direction)}-v{version}"):
@@ -145,6 +155,10 @@ def _update(name: str, key: Expression, statement: Expression) -> Expression:
 
 
 def _dynamic_set(table: str, name: str, types: list[int], length: int) -> Message:
+    """The request that creates a set which rules fill, and whose members expire.
+
+    ``types``: nft's type number for each part of the key. ``length``: the key's size in bytes.
+    """
     key_type = 0
     for part in types:  # nft describes a concatenation by six bits for each type
         key_type = key_type << 6 | part

@@ -1,8 +1,10 @@
-"""Reads and removes the iptables chains of other software on a Kubernetes node, and reads from kube-proxy's
-rules which clients it does not masquerade.
+"""Inspects other software's iptables rules on a Kubernetes node, for two purposes.
 
-iptables keeps them in nftables or in its legacy tables, and a node can have both. All functions block, and
-raise OSError.
+- ``existing`` and ``remove`` find and delete the chains of other software.
+- ``kube_proxy_ranges`` reads from kube-proxy's rules which clients it does not masquerade.
+
+iptables keeps its chains either in nftables or in its legacy tables, and a node can have both. All functions
+block, and raise OSError.
 """
 
 import errno
@@ -24,7 +26,9 @@ from tulle.host.nftables.nfnetlink import DELCHAIN, DELRULE, FAMILIES, GETRULE, 
 
 _VERSIONS = {"ip": 4, "ip6": 6}
 _MARKING_CHAINS = {"nat": "KUBE-MARK-MASQ", "kube-proxy": "mark-for-masquerade"}
-"""By table: kube-proxy jumps there to masquerade a connection, in its modes iptables and nftables."""
+"""The chain to which kube-proxy jumps to masquerade a connection, by the name of its table. The first entry
+is for kube-proxy's iptables mode, and the second for its nftables mode.
+"""
 _LEGACY_MARKING = re.compile(r"^-A KUBE-\S+ (?:! -s (\S+) )?.*-j KUBE-MARK-MASQ$", re.MULTILINE)
 
 
@@ -84,15 +88,19 @@ def kube_proxy_ranges() -> tuple[IPv4Network | IPv6Network, ...] | None:
             has_rules = True
             if exempt is not None:
                 ranges.append(exempt)
-                break  # each Service repeats it
+                break  # the rules of all Services have the same range
     return tuple(ranges) if has_rules else None
 
 
 def _exempt_sources(family: str) -> Iterator[IPv4Network | IPv6Network | None]:
-    """For each rule with which kube-proxy masquerades: the sources that it exempts, or None.
+    """For each of kube-proxy's masquerading rules, yield the source range that it exempts, or else None.
 
-    Three places are read: jumps to ``_MARKING_CHAINS``, the chain ``services``, and legacy iptables. The mode
-    nftables has lost ``mark-for-masquerade`` in https://github.com/kubernetes/kubernetes/pull/135800.
+    The rules can be in three places:
+
+    - Rules in nftables that jump to one of the ``_MARKING_CHAINS``.
+    - The chain ``services``, since the nftables mode no longer has ``mark-for-masquerade``
+      (https://github.com/kubernetes/kubernetes/pull/135800).
+    - Legacy iptables.
     """
     version = _VERSIONS[family]
     for table, marking in _MARKING_CHAINS.items():
@@ -109,6 +117,7 @@ def _exempt_sources(family: str) -> Iterator[IPv4Network | IPv6Network | None]:
 
 
 def _negated_source(family: str, table: str, rule: Rule) -> IPv4Network | IPv6Network | None:
+    """The subnet in a rule's condition `! -s SUBNET`; None if it has no such condition."""
     with NftSocket() as kernel:
         decoded, *_ = Decoder(kernel, FAMILIES[family], table).decode(rule)
     spans = (each.values for each in decoded.conditions if each.field is Field.SOURCE and each.negated)
@@ -116,6 +125,7 @@ def _negated_source(family: str, table: str, rule: Rule) -> IPv4Network | IPv6Ne
 
 
 def _place(table: str, chain: str) -> bytes:
+    """The netlink attributes that select a chain's rules."""
     return text(nfnetlink.TABLE, table) + text(nfnetlink.RULE_CHAIN, chain)
 
 

@@ -1,17 +1,22 @@
-"""Writes the network policies of a Kubernetes node to nftables, where they hold without the daemon.
+"""Writes a Kubernetes node's network policies to nftables, where they are enforced even without the daemon.
+
+The input is a compiled ``Ruleset``. A pod is *isolated* in a direction if a policy for that direction selects
+it, and is then that policy's *subject*. A policy's *peers* are the other ends that it allows.
 
 The table ``inet tulle-pods`` checks new connections after kube-proxy has replaced the address of a Service.
-What the node itself sends passes no chain, as Kubernetes requires. Each policy has a chain that jumps, by
-port, to a chain with the peers of a rule. Multicast and broadcast stay on the bridge, so the table ``bridge
-tulle-pods`` keeps them from isolated pods. On a kernel without that family, the forward hook drops them for
-all pods instead; it sees them with ``br_netfilter``.
+Packets that the node itself sends are not checked, as Kubernetes requires. An isolated pod's packet passes:
 
-A pod is *isolated* in a direction if a policy selects it, and is then that policy's *subject*. Its packet
-passes: base chain, ``Ingress`` or ``Egress``, 16 *buckets* with the jumps to the policies, a policy's chain,
-and the peers' chain. If none accepts it, it is counted and dropped, and ``pods_denied`` records its *flow*.
+1. A base chain (``_HOOKS``), which jumps to the chain ``Ingress`` or ``Egress``.
+2. That direction's 16 *buckets*: chains that jump to each policy whose subject the pod is.
+3. A policy's chain, which jumps by the destination port to a chain that accepts the peers of one rule.
+4. If no policy accepts the packet, it is counted and dropped, and ``pods_denied`` records its *flow*.
 
-Each change is one transaction with only the differences. Without isolated pods there are no base chains,
-and the table stays only for the flows that it has recorded.
+Multicast and broadcast are bridged instead of routed, so the table ``bridge tulle-pods`` keeps them from
+isolated pods. On a kernel without that family, the forward hook drops them for all pods instead; it sees them
+with ``br_netfilter``.
+
+Each change is one transaction with only the differences. Without isolated pods there are no base chains, and
+the table stays only as long as it has recorded flows.
 """
 
 import errno
@@ -79,13 +84,13 @@ _LINK_CONTROL = (
     [match(meta("l4proto"), "igmp")],
 )
 MAX_FORMER_COUNTS = 256
-"""Counts of denied packets for namespaces without isolated pods here. The latest are kept."""
+"""How many counts of dropped packets are kept for namespaces that no longer have isolated pods here."""
 _BUCKETS = "0123456789abcdef"
-"""The policies of a direction are spread over these chains, because removing a policy rewrites its chain."""
+"""The suffixes of a direction's buckets. Removing a policy rewrites its bucket, so each should be short."""
 _NOT_ROUTED = match(field("ip6", "hoplimit"), 255)
-"""With br_netfilter, the forward hook also sees bridged frames."""
+"""Match packets that no router has forwarded. With br_netfilter, the forward hook sees bridged frames."""
 _LEAVES_NODE = match(meta("oif"), 0, "!=")
-"""A packet in the input hook has no output interface, whichever address of the node it was sent to."""
+"""Match packets that are not for this node. Packets in the input hook have no output interface."""
 _HOOKS: tuple[tuple[nft.Chain, Direction], ...] = (
     (nft.Chain("from_pods", "forward", "filter", 10), "Egress"),
     (nft.Chain("to_pods", "forward", "filter", 11), "Ingress"),
@@ -107,6 +112,7 @@ class _Key(NamedTuple):
     prefix: bytes = b""  # turns a pod's IPv4 address into its IPv6 address
 
     def elements(self, members: Iterable[Any]) -> list[bytes]:
+        """Encode members as netlink set elements."""
         # The netlink headers, which all elements share.
         head = nfnetlink.element(bytes(self.length))[: -self.length] + self.prefix
         if not self.size:
@@ -126,6 +132,8 @@ _VETH_KEY = _Key(LINK_NAME.number, LINK_NAME.length)
 
 
 class _Set(NamedTuple):
+    """The wanted contents of one nftables set."""
+
     family: int
     key: _Key
     members: Set[Any]
@@ -137,7 +145,7 @@ class _Chains(NamedTuple):
 
     names: tuple[str, ...]  # its chains; each comes before those to which it jumps
     rule_count: int  # in these chains
-    bucket: str
+    bucket: str  # the chain that jumps to the policy
     dispatch: list[Message]  # the requests that add the jumps from the bucket to the policy
 
 
@@ -149,7 +157,7 @@ class KernelSupport(NamedTuple):
 
 
 def probe_kernel() -> KernelSupport:
-    """Blocking. Raises OSError."""
+    """Test the kernel's optional parts with temporary tables. Blocking. Raises OSError."""
     hook = _BRIDGE_HOOKS[0][0]
     on_bridge = nft.contents(_PROBE_TABLE, [hook], [(hook.name, "", [ACCEPT])], family="bridge")
     return KernelSupport(
@@ -158,6 +166,7 @@ def probe_kernel() -> KernelSupport:
 
 
 def _accepts(family: str, content: list[Message]) -> bool:
+    """Whether the kernel accepts a table with this content. The table is removed again."""
     add, delete = nft.encode(nft.table(verb, _PROBE_TABLE, family) for verb in ("add", "delete"))
     try:
         nft.send([add, delete, add, *content])  # the first two remove a leftover table
@@ -170,17 +179,20 @@ def _accepts(family: str, content: list[Message]) -> bool:
 
 
 class PolicyTables:
-    """All methods block and raise OSError. Only one thread may call them at a time."""
+    """Owns the two tables ``tulle-pods``: writes rulesets to them, and reads their counts of dropped packets.
+
+    All methods block and raise OSError. Only one thread may call them at a time.
+    """
 
     def __init__(self, bridge: str, support: KernelSupport) -> None:
         self._support, self._skeleton = support, _skeleton(bridge, support)
         self._families = tuple(PODS) if support.bridge else ("inet",)
-        # It stays open: closing waits until the kernel has freed what the last transaction removed.
+        # The socket stays open: closing waits until the kernel has freed what the last transaction removed.
         self._kernel = NftSocket()
         # What the kernel has.
         self._written: Ruleset | None = None  # None: not known
         self._chains: dict[str, _Chains] = {}  # by the name of each written policy
-        self._has_only_flows = False  # ``_keep_only_flows`` has left a table
+        self._has_only_flows = False  # the table has no policies, and stays for its recorded flows
         self._intact_at = b""  # nftables' change counter when ``difference`` last found nothing
         # Dropped packets.
         self._last_counts = Counter[tuple[Direction, int]]()  # the kernel's counters as last read, by pod
@@ -191,10 +203,13 @@ class PolicyTables:
         return f"the nftables table {POLICY_TABLE}"
 
     def close(self) -> None:
-        """The tables stay."""
+        """Close the netlink socket. The tables stay in the kernel."""
         self._kernel.close()
 
     def write(self, wanted: Ruleset, from_scratch: bool = False) -> None:
+        """Make the kernel enforce this ruleset. ``from_scratch``: replace the tables instead of updating
+        them.
+        """
         if self._written is not None and (
             from_scratch
             or self._written.namespaces != wanted.namespaces
@@ -202,7 +217,7 @@ class PolicyTables:
         ):
             self.denied_packets()  # adds the counters to ``denied``, before this write removes some
         before = None if from_scratch else self._written
-        self._written = None  # stays so if a write fails
+        self._written = None  # stays None if a write fails
         if not _isolates(wanted):
             # Remove the rules if there may be any, and the table once its flows have expired.
             if before is None or _isolates(before) or self._has_outlived_its_flows():
@@ -234,6 +249,7 @@ class PolicyTables:
             if pod in namespaces:
                 denied[namespaces[pod], direction] += max(0, count - self._last_counts[direction, pod])
         present = set(namespaces.values())
+        # A key is (namespace, direction). Of the namespaces that are gone, only the latest are kept.
         former = [key for key, count in denied.items() if count and key[0] not in present]
         current = [key for key in denied if key[0] in present]
         self.denied = {key: denied[key] for key in (*former[-MAX_FORMER_COUNTS:], *current)}
@@ -243,7 +259,8 @@ class PolicyTables:
     def difference(self) -> str:
         """What another process has done to the tables, as a clause; "" if nothing.
 
-        Only the rules are counted: kube-proxy changes its tables all the time, and the sets can be large.
+        This compares only the number of rules. It runs often, because kube-proxy changes its own tables all
+        the time, and reading the sets could take long.
         """
         if self._written is None or not _isolates(self._written):
             return ""
@@ -262,6 +279,7 @@ class PolicyTables:
         return ""
 
     def _flows(self) -> list[Message]:
+        """The requests that add the currently recorded flows to a new table."""
         try:
             return pods_denied.copy_flows(self._kernel) if self._support.recording else []
         except OSError as error:
@@ -279,6 +297,7 @@ class PolicyTables:
         return self._has_only_flows and not self._flows()
 
     def _keep_only_flows(self) -> None:
+        """Replace the tables by one with only the recorded flows, or remove them if there are no flows."""
         flows = self._flows()
         if flows:
             tables = [command for family in self._families for command in nft.removal(POLICY_TABLE, family)]
@@ -303,7 +322,10 @@ class PolicyTables:
         self._restore_flows(flows)
 
     def _changes(self, before: Ruleset | None, wanted: Ruleset) -> list[Message]:
-        """The update: sets and chains are added before the rules that use them, and removed after them."""
+        """The requests that turn ``before`` into ``wanted``. This also updates ``_chains``.
+
+        Sets and chains are added before the rules that use them, and removed after them.
+        """
         old_sets = _sets(before, wanted) if before is not None else {}
         new_sets = _sets(wanted, before)
         old_policies = before.policies if before is not None else {}
