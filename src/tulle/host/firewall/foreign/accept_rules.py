@@ -1,7 +1,8 @@
 """Keeps other firewalls open for the traffic that tulle's main table accepts.
 
-tulle adds accept rules to their chains that drop by default. A *protected* table can be changed only by the
-process that made it. If firewalld protects its table, it is configured through D-Bus instead.
+tulle adds accept rules to those of their chains that drop by default. That is impossible in a *protected*
+table, which only the process that made it can change. If firewalld protects its table, tulle configures
+firewalld through D-Bus instead.
 """
 
 import asyncio
@@ -33,7 +34,7 @@ _NO_EXPRESSION = frozenset({errno.ENOENT, errno.EOPNOTSUPP, errno.EINVAL})
 
 
 class Missing(msgspec.Struct, frozen=True):
-    """What other firewalls lack."""
+    """What other firewalls lack: tulle's accept ``rules`` in their chains, and settings of firewalld."""
 
     rules: list[Difference]
     in_output_chain: bool  # one of the rules is for an output chain, and needs a mark from the main table
@@ -41,7 +42,12 @@ class Missing(msgspec.Struct, frozen=True):
 
 
 class AcceptRules:
-    """Methods that ask the kernel raise OSError."""
+    """Keeps tulle's accept rules in the other firewalls. ``Firewall`` serializes the calls.
+
+    ``read`` takes a snapshot of the other firewalls. ``add_missing`` then adds the missing rules directly,
+    while ``compare`` returns them as differences for the reconciler. Methods that ask the kernel raise
+    OSError.
+    """
 
     def __init__(self, main: MainTable, layout: HostLayout) -> None:
         self._main, self._config, self._layout = main, main.config, layout
@@ -49,11 +55,13 @@ class AcceptRules:
         self.firewalld = FirewalldState()
         self.strict_forward_ports: list[range] | None = None
         """With StrictForwardPorts=yes, the only ports whose DNAT firewalld accepts; otherwise None."""
-        self.docker_ports = False  # see ``Firewall.set_docker_ports``
+        self.docker_ports = False  # Docker's ``ports`` need an accept rule: see ``docker_user``
         self.allowlists: Allowlists | None = None  # None until the first ``read``
-        self._allowlist_inputs: object = None
+        self._allowlist_inputs: object = None  # what ``allowlists`` was computed from
         self._written: dict[str, list[ForeignRule]] = {}
-        """tulle's last rules in each foreign chain. Only the loss of one of these is reported as a repair."""
+        """The rules that tulle last wrote to each foreign chain. Adding a rule is reported as a repair only
+        if it is one of these, because then another process has removed it.
+        """
 
     async def take_over(self) -> None:
         """Find the rules that a previous daemon has written."""
@@ -63,7 +71,7 @@ class AcceptRules:
 
     async def remove(self) -> None:
         """Remove tulle's rules from all other firewalls."""
-        await asyncio.to_thread(self.foreign.apply_to_legacy, None)  # waits for their lock
+        await asyncio.to_thread(self.foreign.apply_to_legacy, None)  # waits for the lock of legacy iptables
         for chain in await self._chains_with_own_rules():
             with suppress(PermissionError):
                 await asyncio.to_thread(self.foreign.apply, chain, None)
@@ -74,7 +82,7 @@ class AcceptRules:
         return await asyncio.to_thread(self.foreign.changes, None)
 
     def accepted(self, wanted: Wanted | None = None) -> AcceptedTraffic:
-        """What other firewalls must accept now, or if the main table had these inputs."""
+        """The traffic that other firewalls must accept now, or if the main table's inputs were ``wanted``."""
         accepted = AcceptedTraffic.of(self._config, wanted or self._main.wanted)
         if (lists := self.allowlists) is not None:
             accepted = replace(accepted, has_port_list=bool(lists.mesh_port), egress_lists=lists.egress)
@@ -106,7 +114,9 @@ class AcceptRules:
         settings = await self.firewalld.differences(
             protected.get(firewalld.TABLE), self.foreign, self._config, bool(self._main.peers.addresses)
         )
-        chains = [each for each in await self._incomplete_chains() if not self._is_left(each, protected)]
+        chains = [
+            each for each in await self._incomplete_chains() if not self._is_left_to_owner(each, protected)
+        ]
         in_output = any(chain.hook == "output" and chain.table.family != "bridge" for chain in chains)
         return Missing([self._difference(chain) for chain in chains], in_output, settings)
 
@@ -115,11 +125,17 @@ class AcceptRules:
 
     def _difference(self, chain: ChainPlan) -> Difference:
         what, restore = f"the rule for tulle in the chain {chain}", partial(self._accept_in, chain)
-        expected = chain.is_routine(self._written.get(str(chain), ()))  # then it is no repair
+        expected = chain.is_routine(self._written.get(str(chain), ()))  # if so, no repair is reported
         return Difference("firewall", what, "was missing", restore, expected)
 
-    def _is_left(self, chain: ChainPlan, protected: Mapping[tuple[int, str], ProtectedTable]) -> bool:
-        """Whether a chain is left to the owner of its protected table, who has rules for tulle's traffic."""
+    def _is_left_to_owner(
+        self, chain: ChainPlan, protected: Mapping[tuple[int, str], ProtectedTable]
+    ) -> bool:
+        """Whether the chain is in a protected table whose owner handles tulle's traffic.
+
+        That holds if tulle configures firewalld by D-Bus, or if the table has rules for tulle's bridge and,
+        in input and output chains, for the mesh port.
+        """
         is_firewalld = chain.table.name.startswith("firewalld")  # it has a second table during a reload
         if is_firewalld and self.firewalld.settings is not None:
             return True

@@ -1,9 +1,9 @@
-"""Describes the traffic that the chains of other firewalls must accept for tulle, as rules. ``chain_policy``
-places the rules.
+"""Builds the accept rules that other firewalls' chains need for tulle. ``chain_policy`` decides where they
+go.
 
-tulle's own table has already judged most of these packets, and marked those that it accepts: ``FOR_HOST`` for
-the host itself, ``ROUTED`` for egress and its replies, ``PUBLISHED`` for published ports, and ``BRIDGED``
-between containers. So most rules only match a mark.
+tulle's own table has already checked most of these packets, and has marked the packets that it accepts:
+``FOR_HOST`` for the host itself, ``ROUTED`` for egress and its replies, ``PUBLISHED`` for published ports,
+and ``BRIDGED`` between containers. So most rules only match a mark.
 """
 
 from collections.abc import Iterator
@@ -29,17 +29,17 @@ from tulle.networks.ipv6 import PREFIX
 
 @dataclass(frozen=True, slots=True)
 class AcceptedTraffic:
-    """What tulle uses on this host. The methods return the accept rules for it, by hook and table family."""
+    """The kinds of traffic that tulle has on this host. The methods return the accept rules for them."""
 
     bridge: str
     exposed: tuple[IPv4Network, ...] = ()  # the subnets in which the host has an address (``daemon expose``)
     routed: bool = False  # the host forwards for containers: egress, published ports or VPN clients
-    has_pods: bool = False
+    has_pods: bool = False  # this host is a Kubernetes node
     wireguard: str = ""  # the name of the WireGuard device, if there is one
     docker_ports: bool = False  # see ``after_docker_user``
     sources: tuple[Source, ...] = ()
-    """What reverse-path rules must accept."""
-    has_port_list: bool = False  # an allowlist decides who reaches the mesh port
+    """The source subnets that need an exemption from other firewalls' reverse-path checks."""
+    has_port_list: bool = False  # the administrator's allowlist decides who reaches the mesh port
     egress_lists: frozenset[str] = frozenset()  # the forward chains whose allowlists decide about egress
 
     @classmethod
@@ -67,14 +67,16 @@ class AcceptedTraffic:
         return [_accept(f"to {link}", _to(link), _mark(marks.FOR_HOST)) for link in links]
 
     def restored_marks(self) -> list[ForeignRule]:
-        """The rules before a reverse-path check that uses marks.
+        """The rules that go before a reverse-path check which looks up the route with the packet's mark.
 
-        wg-quick copies the marks of connections to their packets. With tulle's marks, the route back to any
-        other machine is the bridge, and the check fails. So these rules replace the mark (``Verdict.NONE``).
+        wg-quick copies the mark of each connection to its packets, so a packet from another machine can
+        arrive at the check with ``ROUTED`` or ``PUBLISHED``. With these marks, the route back to that machine
+        is the bridge, and the check fails. So these rules change the mark to ``AWAITS_ROUTING``, which is
+        what ``Verdict.NONE`` means in tulle's rules.
         """
         if not self.routed or self.has_pods:
             return []
-        # The WireGuard device's name begins with the bridge's name.
+        # The pattern also matches the WireGuard device, whose name begins with the bridge's name.
         external = Condition(Field.INCOMING, (f"{self.bridge}*",), negated=True)
         return [
             ForeignRule((external, _mark(mark)), Verdict.NONE, comment=f"{COMMENT_PREFIX}restored mark")
@@ -82,7 +84,10 @@ class AcceptedTraffic:
         ]
 
     def after_docker_user(self) -> list[ForeignRule]:
-        """Stands in for Docker's own rules for published ports: see ``docker_user``."""
+        """The rule that accepts packets for Docker's ``ports`` after the chain DOCKER-USER.
+
+        Docker's own rule does not match them while ``docker_user`` has replaced their address.
+        """
         return [_accept("Docker ports", _to(GWBRIDGE), _mark(marks.DOCKER_PORT))] if self.docker_ports else []
 
     def external(self, hook: str, family: str, chain: str) -> list[ForeignRule]:
@@ -100,6 +105,11 @@ class AcceptedTraffic:
         return _accept(f"published to {self.bridge}", _to(self.bridge), _mark(marks.PUBLISHED))
 
     def _forwarded(self, exposed: tuple[IPv4Network, ...], has_list: bool) -> list[ForeignRule]:
+        """The rules for a forward chain. ``has_list``: this chain has an allowlist for egress.
+
+        If any chain has such a list, tulle marks containers' requests ``LISTED_EGRESS`` instead of
+        ``ROUTED``. Only the chains without a list accept that mark.
+        """
         bridge, rules = self.bridge, []
         if self.has_pods:
             return [_accept("pods: out", _from(bridge)), _accept("pods: in", _to(bridge))]

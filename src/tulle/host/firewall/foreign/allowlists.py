@@ -5,8 +5,8 @@ allow containers only some destinations, and rely on the default deny for all ot
 list, tulle adds no accept rule for that traffic (``AcceptedTraffic``), and reports the rules that the list
 lacks.
 
-A ``Packet`` has only some fields, so ``rule.matches`` is True, False, or None if it depends on another field.
-Functions block, and raise OSError.
+The lists are found by evaluating sample packets. A ``Packet`` has only some fields, so ``rule.matches`` is
+True, False, or None if the result depends on a missing field. Functions block, and raise OSError.
 """
 
 from collections.abc import Collection, Iterator, Sequence
@@ -39,18 +39,21 @@ from tulle.host.netlink import interfaces
 from tulle.problems import Code, Problem, limited
 
 _UNLISTED_DESTINATIONS = {4: (UNLISTED[4], "10.255.255.254"), 6: (UNLISTED[6], "fdff::fffe")}
-"""The second is for lists that allow everything but private addresses."""
+"""Sample destinations that an allowlist is unlikely to have, by IP version. The second of each pair is
+private, to detect lists that allow everything but private addresses.
+"""
 _UNLISTED_PORT = 9
 _DOCKER_BRIDGE, _PODMAN_BRIDGE = "docker0", "podman0"
-_DOCKER_CONTAINER = {4: "172.17.0.2", 6: "fd00::2"}
+_DOCKER_CONTAINER = {4: "172.17.0.2", 6: "fd00::2"}  # the source of sample packets from docker0
 _ENGINE_SUBNETS = tuple(map(ip_network, ("172.17.0.0/16", "10.88.0.0/16", "fd00::/8")))
 """The defaults of Docker and Podman, whose bridges may not exist yet, and the private IPv6 addresses."""
 _MAX_PORTS = 4
 """A rule for a longer range of ports is not taken for an allowlist of the mesh port."""
 _TARGET = {Field.DESTINATION, Field.PORT}
+"""The fields by which a rule limits what containers may reach."""
 _DIRECTION = {Field.SOURCE, Field.INCOMING, Field.OUTGOING}
-"""The fields by which a rule selects what containers reach, and those that show which direction it is for."""
-_MAX_HOSTS, _MAX_SHOWN = 32, 3
+"""The fields that show whether a rule is for inbound or outbound connections."""
+_MAX_HOSTS, _MAX_SHOWN = 32, 3  # how many other hosts are checked, and how many problems are listed
 
 
 class _Deny(NamedTuple):
@@ -100,11 +103,13 @@ class _Deny(NamedTuple):
 
 
 class Allowlists:
-    """The lists in these ``tables``. ``networks``: the container networks for which this host forwards.
+    """The allowlists in these ``tables``. ``networks``: the container networks for which this host forwards.
 
-    ``mesh_port``: the name of a chain that accepts the mesh port for some sources; "" if there is none. Such
-    a list applies to both protocols and both IP versions. ``egress``: the names of the forward chains that
-    accept only some destinations.
+    The constructor sets two results:
+
+    - ``mesh_port``: the name of a chain that accepts the mesh port only for some sources; "" if there is
+      none. tulle then adds no accept rule for that port, for any protocol or IP version.
+    - ``egress``: the names of the forward chains that let containers reach only some destinations.
     """
 
     def __init__(
@@ -116,6 +121,7 @@ class Allowlists:
         if self._uplinks[6] == ANY_UPLINK:  # no IPv6 route yet
             self._uplinks[6] = self._uplink
         self.mesh_port = next(self._lists_of_sources(), "")
+        # The default denies that follow an egress list. Those for IPv6 are added below.
         self._egress = [] if config.has_pods else self._lists_of_destinations(4)
         # iptables has a table for each IP version, and a list for IPv4 must not leave IPv6 open.
         self.egress = frozenset(
@@ -129,8 +135,10 @@ class Allowlists:
         self.egress |= set(map(str, for_ipv6))
 
     def admission(self, source: str) -> str:
-        """The command that adds a source to the list for the mesh port; "" if none is needed. If ``source``
-        is no address but a placeholder, the command is for an unlisted IPv4 address."""
+        """The shell command that adds a source to the mesh port's allowlist; "" if none is needed.
+
+        ``source`` may be a placeholder instead of an address. It is then treated as an unlisted IPv4 address.
+        """
         try:
             address = ip_address(source)
             link = route_to(address)[0]
@@ -176,6 +184,7 @@ class Allowlists:
                         paths.append((rule.target, has_port, has_sources))
 
     def _unlisted_hosts(self, missing: dict[str, str]) -> list[Problem]:
+        """``missing``: for each host address that the list lacks, the command that adds it."""
         facts = f"{self.mesh_port} allows port {self._config.port} only for some sources, and not for"
         problems = (
             Problem(Code.HOST_NOT_ALLOWED, f"{facts} the host at {address}", f"run `{command}`")
@@ -186,11 +195,15 @@ class Allowlists:
     # Egress
 
     def _outwards(self, version: int, destination: str) -> Packet:
+        """A sample packet that opens a connection through the uplink."""
         packet = new_connection("tcp", _UNLISTED_PORT, version)
         return {**packet, Field.OUTGOING: self._uplinks[version], Field.DESTINATION: _address(destination)}
 
     def _lists_of_destinations(self, version: int) -> list[_Deny]:
-        """The default denies that stop some connections of a container on docker0, and accept others."""
+        """The default denies that follow an egress allowlist.
+
+        A sample container on docker0 reaches such a deny, but earlier rules accept some destinations.
+        """
         container: Packet = {
             Field.INCOMING: _DOCKER_BRIDGE,
             Field.SOURCE: _address(_DOCKER_CONTAINER[version]),
@@ -200,12 +213,15 @@ class Allowlists:
         return [deny for deny in denies.values() if self._egress_rules(deny)]
 
     def _egress_rules(self, deny: _Deny) -> list[ForeignRule]:
-        """The rules that accept some outbound connections of containers.
+        """The entries of the egress allowlist before this deny: rules that accept some destinations or ports.
 
         A rule without a direction, such as `ufw route allow 80/tcp`, is usually meant for inbound
-        connections. It is part of a list only if Docker's bridge exists, whose containers have no other
-        egress either, and if no other rule accepts all egress of some interface or subnet. That tells
-        nothing about IPv6, for which Docker writes no rule while its bridge has no IPv6 address.
+        connections. Unless its destination is behind the uplink, it is an entry only if all of these hold:
+
+        - Docker's bridge exists, so its containers have no other egress either.
+        - No other rule accepts all egress of some interface or subnet.
+        - The deny is for IPv4. For IPv6, a missing rule of that kind proves nothing, because Docker writes no
+          IPv6 rules while its bridge has no IPv6 address.
         """
         version = deny.version
         outwards = {Field.FAMILY: f"ipv{version}", Field.OUTGOING: self._uplinks[version], Field.STATE: "new"}
@@ -222,7 +238,10 @@ class Allowlists:
         return [rule for rule in selective if self._is_outbound(rule, version)]
 
     def _is_outbound(self, rule: ForeignRule, version: int) -> bool:
-        """Whether it has a direction, or a destination behind the uplink, unlike a LAN behind this host."""
+        """Whether a rule has a direction, or else a destination that the host reaches through its uplink.
+
+        A rule for a LAN behind this host has neither.
+        """
         outside = self._uplinks[version], ANY_UPLINK
         return bool(_fields(rule) & _DIRECTION) or any(
             not (subnets := _subnets(condition))
@@ -232,8 +251,11 @@ class Allowlists:
         )
 
     def _excludes_egress(self, condition: Condition, version: int) -> bool:
-        """Whether it selects packets of other machines, for this host's containers and VMs, or of the other
-        IP version."""
+        """Whether a condition shows that its rule is not about containers' egress over this IP version.
+
+        Such a condition selects packets from other machines, packets to this host's containers and VMs, or
+        addresses of the other IP version.
+        """
         if condition.field is Field.INCOMING:
             names = (name for name in self._local if isinstance(name, str))
             from_bridges = (condition.matches({Field.INCOMING: name}) is not False for name in names)
@@ -254,9 +276,11 @@ class Allowlists:
         return {*names, *self._networks, *local_bridges(), *filter(None, [inside])}
 
     def _unlisted_bridge(self, denies: Sequence[_Deny]) -> list[Problem]:
+        """A problem for each egress allowlist that has no entry for tulle's containers."""
         bridge, problems = self._config.bridge, []
         for deny in denies:
-            # In a table for both IP versions, a list for IPv6 ends tulle's accept rule for IPv4 too.
+            # In a table for both IP versions, a list for IPv6 also removes tulle's accept rule for IPv4. So
+            # such a table is checked for IPv4.
             version = 6 if deny.table.family == "ip6" else 4
             packets: list[Packet] = [{Field.INCOMING: bridge}]
             if version == 4:
@@ -265,10 +289,11 @@ class Allowlists:
                 ]
             rules = self._egress_rules(deny._replace(version=version))
             outwards = self._outwards(version, UNLISTED[version])
-            if all(rule.matches(packet) is False for rule in rules for packet in packets) and all(
-                deny.table.drops(deny.base, {**outwards, **packet})
-                for packet in packets
-                if version != deny.version
+            has_no_entry = all(rule.matches(packet) is False for rule in rules for packet in packets)
+            # A deny that was found for the other IP version may not drop this version's packets.
+            if has_no_entry and (
+                version == deny.version
+                or all(deny.table.drops(deny.base, {**outwards, **packet}) for packet in packets)
             ):
                 family = "ip6" if version == 6 else "ip"
                 command = deny.insertion(
@@ -294,7 +319,7 @@ def _address(text: str) -> Value:
 
 
 def _subnets(condition: Condition) -> list[IPv4Network | IPv6Network]:
-    """The addresses that it selects; empty if it excludes addresses, or has a named set."""
+    """The subnets that a condition selects; empty if it is negated, or uses a named set."""
     return [subnet_of(span) for span in condition.values if isinstance(span, range) and not condition.negated]
 
 
@@ -314,7 +339,10 @@ def _lists_port(rule: ForeignRule, port: int) -> bool:
 
 
 def _default_deny_of(table: ForeignTable, base: BaseChain, packet: Packet) -> Place | None:
-    """The default deny that a packet reaches if no rule with an unknown condition decides about it."""
+    """The default deny that a packet reaches, or None.
+
+    A rule that may or may not match is skipped, unless it is a return.
+    """
     denies = {deny.place for deny in default_deny.find(table, base)}
 
     def walk(chain: str) -> Place | Verdict:

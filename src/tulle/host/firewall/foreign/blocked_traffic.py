@@ -1,8 +1,11 @@
-"""Finds the explicit rules of other firewalls that drop what tulle needs. Blocking. Raises OSError.
+"""Finds the explicit rules of other firewalls that drop traffic which tulle needs, for ``diagnosis``.
 
-Only certain results are reported: a rule that restricts a port to some sources is no problem by itself.
+Such a rule is an *obstacle*. It is found by evaluating sample packets, such as another host's SYN to the mesh
+port. A rule is reported only if it certainly drops the packet: a rule that restricts a port to some sources
+is no problem by itself. A default deny (``default_deny``) is no obstacle either, because tulle puts accept
+rules before it.
 
-A default deny (``default_deny``) is no obstacle: tulle puts accept rules before it.
+Functions block, and raise OSError.
 """
 
 from collections.abc import Iterable, Iterator, Sequence
@@ -28,7 +31,7 @@ from tulle.host.netlink import requests as netlink
 from tulle.host.netlink.requests import Rtnl
 from tulle.problems import Code, Problem, limited
 
-INTERNET_ADDRESS = IPv4Address("192.0.2.1")
+INTERNET_ADDRESS = IPv4Address("192.0.2.1")  # any outside address, to find the default route
 _MAX_SHOWN = 3
 _MAX_HOSTS = 32  # the number of other hosts that are checked
 
@@ -36,8 +39,8 @@ _MAX_HOSTS = 32  # the number of other hosts that are checked
 class Flow(NamedTuple):
     """A sample packet at a netfilter hook.
 
-    ``is_internal``: it uses only tulle's own interfaces. In a chain with a default deny, tulle's accept rule
-    for it then precedes all rules but DOCKER-USER.
+    ``is_internal``: the packet uses only tulle's own interfaces. If a chain has a default deny, tulle accepts
+    such packets at its start, so only DOCKER-USER can still drop them.
     """
 
     hook: str
@@ -46,7 +49,7 @@ class Flow(NamedTuple):
 
 
 class Obstacle(NamedTuple):
-    """The names of a base chain, and of the rule that drops."""
+    """A rule that drops tulle's traffic, and the base chain that reaches it, both as names for messages."""
 
     chain: str
     rule: str
@@ -56,6 +59,7 @@ class Obstacles:
     """Evaluates sample packets against the other firewalls' tables."""
 
     def __init__(self, tables: Sequence[ForeignTable]) -> None:
+        # Each base chain that can reach a drop rule, with its table and the places of its default denies.
         self._chains = [
             (table, base, frozenset(deny.place for deny in default_deny.find(table, base)))
             for table in tables
@@ -89,8 +93,10 @@ class Obstacles:
         return sorted({found for flow in flows for found in self.of(flow)})
 
     def for_bypass(self, bridge: str) -> list[Problem]:
-        """The rules of the family ``bridge`` that drop invalid TCP segments. The local bypass hides most
-        segments from conntrack, so the others seem to be outside of the window.
+        """The problems with rules of the family ``bridge`` that drop invalid TCP segments.
+
+        The bypass hides most segments between local containers from conntrack. The remaining segments then
+        seem to be outside of the TCP window, and conntrack marks them invalid.
         """
         tcp: Packet = {Field.INCOMING_BRIDGE: bridge, Field.OUTGOING_BRIDGE: bridge, Field.PROTOCOL: "tcp"}
         invalid, established = (
@@ -122,7 +128,10 @@ class Obstacles:
         return next((found.rule for flow in flows for found in self.of(flow)), "")
 
     def problems(self, config: FirewallConfig, peers: Sequence[str], routes: bool) -> list[Problem]:
-        """One for each rule. ``peers``: addresses of other hosts. ``routes``: containers have egress."""
+        """A problem for each rule that blocks the mesh port, containers' DNS queries, or their egress.
+
+        ``peers``: the addresses of other hosts. ``routes``: containers have egress through this host.
+        """
         if not self._chains:
             return []
         blocked: dict[str, str] = {}
@@ -140,6 +149,7 @@ class Obstacles:
 
 
 def _host_flows(port: int, hosts: Iterable[IPv4Address | IPv6Address]) -> Iterator[tuple[str, Flow]]:
+    """Sample packets from and to the mesh port, each with a description for messages."""
     for host in (None, *hosts):  # None: any host
         link, own = route_to(host) if host else (ANY_UPLINK, None)
         for protocol in default_deny.PROTOCOLS:
@@ -155,6 +165,7 @@ def _host_flows(port: int, hosts: Iterable[IPv4Address | IPv6Address]) -> Iterat
 
 
 def _container_flows(config: FirewallConfig, routes: bool) -> Iterator[tuple[str, Flow]]:
+    """Sample packets of containers' DNS and egress, each with a description for messages."""
     sent = {Field.FAMILY: "ipv4", Field.INCOMING: config.bridge, **_in_range(config, Field.SOURCE)}
     if config.resolver is not None and not config.has_pods:
         for port in (53, REDIRECTED_DNS):
@@ -178,6 +189,7 @@ def new_connection(protocol: str, port: int, version: int = 4) -> dict[Field, Va
 
 
 def _in_range(config: FirewallConfig, *fields: Field) -> dict[Field, Value]:
+    """Packet fields that have any address of the containers' range; empty if the range is unknown."""
     inside = config.gateway.inside if config.gateway is not None else None
     return dict.fromkeys(fields, addresses(inside)) if inside is not None else {}
 

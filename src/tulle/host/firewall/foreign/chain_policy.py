@@ -1,15 +1,23 @@
 """Decides where tulle's accept rules go in another firewall's table.
 
-An accept rule in tulle's table does not override a drop in another table, so chains with a ``default_deny``
-need accept rules too. The rules for other machines come just before each default deny, so that explicit rules
-take precedence. The rules for tulle's own interfaces come first, but after DOCKER-USER: `ufw deny 53` or a
-list of bogons is not meant for containers' DNS queries, or for the inside of a WireGuard tunnel.
+An accept rule in tulle's own table does not override a drop in another table. So each chain with a default
+deny (``default_deny``) needs accept rules too. They go in two main places:
 
-The backends, ``foreign_chains`` for nftables and ``legacy_iptables``, only parse rules and apply changes.
+- The rules for other machines come just before each default deny, so that the administrator's explicit rules
+  take precedence.
+- The rules for tulle's own interfaces come first, but after DOCKER-USER. `ufw deny 53` or a list of bogons is
+  not meant for containers' DNS queries, or for the inside of a WireGuard tunnel.
 
-An input chain ``deny 53; allow 22; drop`` becomes ``ACCEPT from tulle's bridge; deny 53; allow 22; ACCEPT
-other hosts; drop``. A ``Place`` is a chain and a position among its rules, not counting tulle's. The *scope*
-of a default deny is the conditions under which packets reach it, such as one interface.
+For example, with tulle's rules in capitals:
+
+    before   deny 53; allow 22; drop
+    after    ACCEPT from tulle's bridge; deny 53; allow 22; ACCEPT other hosts; drop
+
+``plans`` returns the wanted rules of each chain. ``foreign_chains`` applies a plan to nftables, and
+``legacy_iptables`` to legacy iptables.
+
+A ``Place`` is a chain and a position among its rules, not counting tulle's. The *scope* of a default deny is
+the conditions under which it drops, such as one interface.
 """
 
 import itertools
@@ -40,7 +48,11 @@ _IPV4 = Condition(Field.FAMILY, ("ipv4",))
 
 
 class ChainPlan(NamedTuple):
-    """All rules that a chain should have, in order. ``hook``: "" if it needs no rule of tulle."""
+    """The wanted ``rules`` of one foreign chain, in order: its owner's rules, with tulle's inserted.
+
+    ``hook``: the netfilter hook from which packets reach the chain; "" if the plan only removes tulle's
+    rules.
+    """
 
     table: ForeignTable
     chain: str
@@ -62,10 +74,14 @@ class ChainPlan(NamedTuple):
         return [rule.meaning for rule in self.actual] != [rule.meaning for rule in self.rules]
 
     def is_routine(self, written: Sequence[ForeignRule]) -> bool:
-        """Whether normal operation causes the difference. ``written``: tulle's former rules in the chain.
+        """Whether normal operation explains the difference, so that fixing it is not reported as a repair.
 
-        Each new rule of fail2ban or Docker can displace tulle's rules. For each container, Docker's nftables
-        backend replaces all rules, and its iptables backend adds or removes a drop rule in prerouting.
+        ``written``: the rules that tulle last wrote to the chain. There are two routine cases:
+
+        - None of these rules was removed. For example, a new rule of fail2ban or Docker has only displaced
+          them.
+        - Docker rewrites the chain for each container. Its nftables backend replaces all rules, and its
+          iptables backend adds or removes a drop rule in prerouting.
         """
         missing = {rule.meaning for rule in self.rules} - {rule.meaning for rule in self.actual}
         was_removed = any(rule.meaning in missing for rule in written)
@@ -76,8 +92,8 @@ class ChainPlan(NamedTuple):
 def needs_accepts(table: ForeignTable, base: BaseChain) -> bool:
     """Whether a chain has a default deny or a reverse-path check, or drops any packets in prerouting.
 
-    Drop rules in prerouting expect each address on one interface only, but an isolated network can have the
-    subnet of a Docker network.
+    Drop rules in prerouting, such as Docker's, expect each address on one interface only. They would drop the
+    bridged packets of an isolated network that has the same subnet as a Docker network.
     """
     if base.hook == "prerouting" and any(rule.verdict is Verdict.DROP for rule in table.rules(base.name)):
         return True
@@ -85,7 +101,7 @@ def needs_accepts(table: ForeignTable, base: BaseChain) -> bool:
 
 
 def plans(table: ForeignTable, accepted: AcceptedTraffic | None) -> list[ChainPlan]:
-    """A plan for each chain that has or needs rules of tulle. Without ``accepted``, none needs any."""
+    """A plan for each chain that has or needs tulle's rules. Without ``accepted``, the plans remove them."""
     # ``table.rules`` omits tulle's rules, so these are the chains that have some now.
     hooks = {chain: "" for chain, rules in table.chains.items() if len(rules) > len(table.rules(chain))}
     wanted: dict[Place, list[ForeignRule]] = {}
@@ -147,7 +163,9 @@ def _is_on_main_path(table: ForeignTable, base: BaseChain, place: Place) -> bool
 
 
 def _within(scope: Sequence[Condition], rule: ForeignRule, family: str) -> ForeignRule | None:
-    """The rule, limited to the scope of a default deny; None if they contradict, which `nft` would not load.
+    """Limit an accept rule to the scope of a default deny.
+
+    Returns None if the rule contradicts the scope, because `nft` would refuse to load the result.
 
     In a table for both IP versions, a rule with an IPv4 address needs exactly one condition for IPv4.
     """
@@ -159,8 +177,12 @@ def _within(scope: Sequence[Condition], rule: ForeignRule, family: str) -> Forei
 
 
 def _before_appended(table: ForeignTable, deny: Place, hook: str, bridge: str) -> Place:
-    """Move the place back over rules that others have appended after ufw's chains, because ufw logs a packet
-    as blocked before they see it. It stays at ``deny`` if one of these rules may drop tulle's packets.
+    """The place for an accept rule if other software has appended rules between ufw's chains and the
+    ``deny``.
+
+    ufw logs a packet as blocked before those rules see it. So the place moves back over them, to just after
+    ufw's chains, and ``_before_logging`` then moves it before these. It stays at ``deny`` if there are no ufw
+    chains, or if an appended rule may drop tulle's packets.
     """
     packets: list[Packet] = (
         [{Field.INCOMING: bridge}, {Field.OUTGOING: bridge}] if hook == "forward" else [{}]
@@ -183,7 +205,10 @@ def _only_accepts(table: ForeignTable, rule: ForeignRule, packets: Sequence[Pack
 
 
 def _before_logging(table: ForeignTable, deny: Place) -> Place:
-    """The place before the rules that log a default deny, and never inside a verdict map."""
+    """Move a place back over the rules that log a default deny, so that accepted packets are not logged.
+
+    The result is never inside a verdict map.
+    """
     rules, position = table.rules(deny.chain), deny.position
     handles = [rule.handle for rule in rules]  # the entries of one verdict map share a handle
     while 0 < position < len(rules) and handles[position - 1] == handles[position]:
@@ -204,10 +229,11 @@ def _announces_deny(rule: ForeignRule) -> bool:
 
 
 def _single_valued_scopes(scope: Sequence[Condition]) -> Iterator[tuple[Condition, ...]]:
-    """The scope of a default deny as the conditions of one or more rules, each with a single value.
+    """Split the scope of a default deny into the conditions of one or more rules, because each condition in
+    tulle's rules has a single value.
 
-    ``iif {a, b}`` becomes two rules, and ``iif != {a, b}`` one rule with two conditions. With a wider scope,
-    an accept rule would override the explicit rules that follow.
+    ``iif {a, b}`` becomes two rules, and ``iif != {a, b}`` one rule with two conditions. The scope must be
+    kept exactly: a wider accept rule would override the explicit rules that follow the deny.
     """
     choices: list[list[Condition]] = []
     for condition in dict.fromkeys(scope):

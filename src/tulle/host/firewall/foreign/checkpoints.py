@@ -1,19 +1,20 @@
-"""The nftables tables of the firewall check: they count packets where these enter and leave the IP stack.
+"""Builds the nftables tables of the firewall check, which notices traffic that other firewalls drop.
 
-A ``StackPath`` takes one kind of packets through the hooks of other firewalls. Its counter ``entered``
-comes before these hooks, and ``left`` after them. ``outcome`` reports a loss if only ``entered`` grows. For
-example, a container's SYN to the internet enters ``egress_arrives`` in the chain ``arrived``, and leaves it
-in ``routed``, unless a prerouting chain has dropped it. Two rules prevent false alarms:
+The tables count packets before and after the other firewalls' hooks. A ``StackPath`` describes one kind of
+packet and its two counters: ``entered`` before the hooks, and ``left`` after them. ``outcome`` reports a loss
+if only ``entered`` grows. For example, a container's SYN to the internet belongs to ``EGRESS_ARRIVES``. It is
+counted as entered in the chain "arrived", and as left in the chain "routed", unless a prerouting chain has
+dropped it in between. Two principles prevent false alarms:
 
 - ``entered`` is narrow: it leaves out the packets that tulle itself drops.
 - ``left`` is wide: it sees every successful packet of ``entered``, whatever NAT has done to it.
 
-The tables have their own base chains, so they exist only while ``firewall_check`` needs them.
-`nft list counters table ip tulle-check` shows the counters.
+The host routes containers' packets by their marks, so a firewall that overwrites a mark also causes a loss. A
+third counter, ``unmarked``, counts such packets. If they still reach the chain "leaving", a RETURN keeps them
+from counting as ``left``.
 
-The host has no plain routes to containers: tulle routes their packets by marks, so a firewall that overwrites
-a mark also loses the packet. Such packets count as ``unmarked``. If they still reach the chain ``leaving``, a
-RETURN keeps them from counting as ``left``.
+The tables' base chains slow all traffic, so the tables exist only while ``firewall_check`` needs them.
+`nft list counters table ip tulle-check` shows the counters.
 """
 
 from collections.abc import Iterator, Sequence
@@ -54,25 +55,24 @@ FAMILIES = {4: "ip", 6: "ip6"}
 
 
 class Traffic(StrEnum):
-    EGRESS = auto()
-    PUBLISHED = auto()
-    HOST = auto()
+    EGRESS = auto()  # containers' connections to external networks
+    PUBLISHED = auto()  # connections to published ports
+    HOST = auto()  # this host's connections to containers
 
 
 class StackPath(NamedTuple):
-    """One kind of ``packets``, and the netfilter ``hooks`` between its two counters.
+    """One kind of packet, on the part of its way through the IP stack that lies between two counters.
 
-    ``from_container``: a container has sent them, and other firewalls' reverse-path checks may drop them.
-    ``is_reply``: the firewall has accepted the request, so nobody intends to drop these packets.
+    ``entered``, ``left`` and ``unmarked`` are the names of its counters.
     """
 
     name: str
     traffic: Traffic
-    packets: str
-    hooks: tuple[str, ...]
-    from_container: bool = False
-    is_reply: bool = False
-    version: int = 4
+    packets: str  # their description in messages
+    hooks: tuple[str, ...]  # the netfilter hooks between the two counters
+    from_container: bool = False  # other firewalls' reverse-path checks may drop such packets
+    is_reply: bool = False  # the firewall has accepted the request, so a loss cannot be intended
+    version: int = 4  # of IP
 
     def over(self, version: int) -> StackPath:
         return self._replace(version=version)
@@ -98,8 +98,9 @@ EGRESS_ARRIVES = StackPath(
     "egress_arrives", Traffic.EGRESS, _TO_EXTERNAL, _FORWARDED[:2], from_container=True
 )
 _EGRESS_LEAVES = StackPath("egress_leaves", Traffic.EGRESS, _TO_EXTERNAL, _FORWARDED[1:])
-# A flow's first frame crosses the bridge to the VXLAN device before any host routes it. If br_netfilter lets
-# a firewall drop it there, no flow is cached, and the other two paths see nothing.
+# Egress through a gateway host: the first frame of a flow crosses the bridge to the VXLAN device without
+# being routed. With br_netfilter, a firewall can drop it there. eBPF then caches no flow, and the two paths
+# above see nothing.
 _EGRESS_BRIDGED = _EGRESS_LEAVES._replace(name="egress_bridged")
 _EGRESS_REPLY = StackPath(
     "egress_reply", Traffic.EGRESS, "replies from external networks to containers", _FORWARDED
@@ -163,7 +164,7 @@ def table(
 
 
 class _Rules:
-    """Builds the counting rules of one IP version, with a method for each path.
+    """Builds the counting rules of one IP version, with a method for each ``StackPath``.
 
     A rule is its chain, a comment, and its matches followed by the counters that it increments.
     """
@@ -220,7 +221,9 @@ class _Rules:
         yield "leaving", "", [*bridged, match(meta("pkttype"), "multicast", "!="), left]
 
     def _egress_leaves(self) -> Iterator[Rule]:
-        """tulle drops a packet that has lost its mark, and does not masquerade a connection that has."""
+        """A lost mark counts as a loss: tulle drops a packet without its mark, and does not masquerade a
+        connection without its mark.
+        """
         entered, left, unmarked = self._counters(_EGRESS_LEAVES)
         new_outbound = IS_FIRST, self._from_bridge, self._not_to_bridge
         is_marked, lacks_mark = (marks.has(marks.PACKET, marks.ROUTED, op) for op in ("==", "!="))
@@ -232,7 +235,7 @@ class _Rules:
         yield "leaving", "", [*new_outbound, NOT_TRANSLATED, left]
 
     def _egress_reply(self) -> Iterator[Rule]:
-        """If the connection has lost its mark, tulle cannot route the reply to the container."""
+        """A lost connection mark counts as a loss, because tulle then cannot route the reply."""
         entered, left, unmarked = self._counters(_EGRESS_REPLY)
         reply = IS_SYN_ACK, IS_REPLY, HAS_SNAT, NOT_TRANSLATED, self._not_from_bridge
         to_container = match(self._destination, _EGRESS_SET)
@@ -256,8 +259,9 @@ class _Rules:
         yield "leaving", "", [IS_SYN_ACK, self._from_bridge, left]
 
     def _host(self) -> Iterator[Rule]:
-        """If another mark has replaced the connection's, ``host_access`` skips its SNAT. The packet then
-        keeps the uplink's address, to which the container cannot reply."""
+        """A replaced connection mark counts as a loss, because ``host_access`` then skips its SNAT. The
+        packet keeps the uplink's address as its source, to which the container cannot reply.
+        """
         entered, left, unmarked = self._counters(_HOST)
         yield "sent", "", [IS_SYN, match(self._destination, _CONTAINERS), entered]
         local_syn = IS_SYN, match(meta("iif"), 0)  # no incoming interface: this host has sent it

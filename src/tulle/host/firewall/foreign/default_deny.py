@@ -1,11 +1,17 @@
 """Tells another firewall's default deny from the administrator's explicit rules.
 
-A default deny is a drop policy, or a drop that selects no address, port or other detail, in the base chain or
-in a chain that it calls in the same way, such as a firewalld zone. In input chains it may select interfaces,
-TCP or UDP. Elsewhere such a rule is explicit: a VPN's kill switch, or the isolation of a bridge.
-
 The difference matters because tulle puts its accept rules before a default deny, but lets explicit rules take
-precedence. A *broad* rule matches all new TCP or UDP connections on some interface. In an input chain:
+precedence.
+
+A rule is *broad* if it matches all new TCP or UDP connections on some interface, and so selects no address,
+port or other detail. A *default deny* is a chain's drop policy, or a broad drop rule. That rule is either in
+the base chain, or in a chain that broad rules call, such as a firewalld zone. All other drops are *explicit*.
+
+A default deny is *partial* if it applies only to some interfaces, protocols or IP versions. That is common in
+input chains. In other chains, a drop for one interface is explicit instead: it is a VPN's kill switch, or
+isolates a bridge.
+
+Examples for an input chain:
 
     tcp dport 22 accept; policy drop           the end of the chain is a default deny
     ip saddr 192.0.2.1 drop; iif eth0 reject   the drop is explicit; the reject is a partial default deny
@@ -32,7 +38,7 @@ USER_CHAIN = "DOCKER-USER"
 _EXPLICIT_CHAINS = "DOCKER", "KUBE-", "cali-", "ufw-user-", "ufw6-user-"
 """Prefixes of chains that have only explicit rules, or whose owners tolerate no other rules there."""
 _ANONYMOUS_CHAINS = "__chain"
-"""The prefix for `jump { ... }`. The kernel refuses further rules there."""
+"""The prefix of the chains that nft creates for `jump { ... }`. The kernel refuses further rules there."""
 _INTERFACES = Field.INCOMING, Field.OUTGOING
 _NOT_LOOPBACK = [Condition(field, ("lo",), negated=True) for field in _INTERFACES]
 PROTOCOLS = "tcp", "udp"
@@ -42,8 +48,8 @@ _NEW_CONNECTION = {Field.STATE: "new", Field.TCP_FLAGS: "syn"}
 class DefaultDeny(NamedTuple):
     """One default deny. ``place``: its chain and position; for a drop policy, the end of the chain.
 
-    ``scope``: its own conditions for interfaces, protocols and IP versions. ``is_partial``: it or a jump to
-    it has such conditions, so it drops only a part of the remaining traffic.
+    ``scope``: the rule's own conditions for interfaces, protocols and IP versions. ``is_partial``: the rule,
+    or a jump that leads to it, has such conditions, so it drops only a part of the remaining traffic.
     """
 
     place: Place
@@ -52,7 +58,7 @@ class DefaultDeny(NamedTuple):
 
 
 def first_position(table: ForeignTable, chain: str) -> int:
-    """The index after the last jump to DOCKER-USER, or 0. No rule of tulle comes earlier."""
+    """The earliest position for tulle's rules in a chain: after its last jump to DOCKER-USER, or else 0."""
     jumps = (number for number, rule in enumerate(table.rules(chain), 1) if rule.target == USER_CHAIN)
     return max(jumps, default=0)
 
@@ -69,7 +75,7 @@ def find(table: ForeignTable, base: BaseChain) -> list[DefaultDeny]:
     search = _Search(table, base.hook)
     search.visit(base.name, is_partial=False, return_drops=base.has_drop_policy)
     if base.hook != "input" and all(deny.is_partial for deny in search.found):
-        return []  # some traffic passes all of them, so they are explicit
+        return []  # some traffic passes all these drops, so they are explicit rules
     return search.found
 
 
@@ -141,14 +147,15 @@ class _Search:
         return not has_interface and all(map(self._denies, rest)) and not rest[-1].conditions
 
     def _denies(self, rule: ForeignRule) -> bool:
-        """Whether it drops, or calls a chain like LOGDROP, which drops every packet."""
+        """Whether a rule drops, or calls a chain like LOGDROP, which drops every packet."""
         if not rule.target:
             return rule.verdict is Verdict.DROP
         called = [each for _, each in self._table.reachable(rule.target)]
         if any(each.verdict in (Verdict.ACCEPT, Verdict.RETURN) for each in called):
             return False
         has_explicit_rule = any(each.verdict is not Verdict.LOG and not _is_broad(each) for each in called)
-        # If only broad rules call such a chain, it is like a zone: ``visit`` finds the default deny in it.
+        # A chain with explicit rules that only broad rules call is like a firewalld zone. The default deny is
+        # then inside that chain, where ``visit`` finds it, and is not the jump.
         if has_explicit_rule and all(map(_is_broad, self._jumps_to(rule.target))):
             return False
         return any(not each.conditions and self._denies(each) for each in self._table.rules(rule.target))
@@ -166,7 +173,7 @@ def _as_deny(rule: ForeignRule, place: Place, is_partial: bool) -> DefaultDeny:
 
 
 def _is_broad(rule: ForeignRule) -> bool:
-    """Whether it matches all new TCP or UDP connections on some interface."""
+    """Whether a rule matches all new TCP or UDP connections on some interface."""
     return all(
         condition.field in (*_INTERFACES, Field.FAMILY)
         or any(condition.matches({**_NEW_CONNECTION, Field.PROTOCOL: name}) for name in PROTOCOLS)

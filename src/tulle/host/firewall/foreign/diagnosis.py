@@ -1,7 +1,8 @@
 """Reports the traffic that other firewalls block, and that only an administrator can permit.
 
 tulle never overrides an explicit rule that drops its traffic (an *obstacle*). It finds obstacles by reading
-the rules. The firewall ``check`` also counts packets, to notice losses that the rules do not reveal.
+the rules. The firewall check (``firewall_check``) also counts packets, to notice losses that the rules do not
+reveal.
 """
 
 import asyncio
@@ -24,14 +25,18 @@ from tulle.problems import Problem
 
 
 class _Findings(msgspec.Struct, frozen=True):
-    """The obstacles in the rules. The search is slow, so it is repeated only for other ``inputs``."""
+    """The cached result of the slow search for obstacles, which is repeated only if ``inputs`` change."""
 
     inputs: object = None
-    between_containers: Sequence[Obstacle] = ()
-    others: Sequence[Problem] = ()
+    between_containers: Sequence[Obstacle] = ()  # rules that drop all packets on tulle's bridge
+    others: Sequence[Problem] = ()  # all other obstacles, and missing entries of allowlists
 
 
 class Diagnosis:
+    """``Firewall`` calls ``update`` at each comparison. `status` and `trace` read ``problems`` and
+    ``losses``.
+    """
+
     def __init__(self, main: MainTable, accept_rules: AcceptRules, own_tables: OwnTables) -> None:
         self._main, self._config = main, main.config
         self._accept_rules, self._foreign = accept_rules, accept_rules.foreign
@@ -39,21 +44,24 @@ class Diagnosis:
         self.blocked_by: Sequence[str] = ()
         """The chains that drop all packets between containers, including legacy iptables chains."""
         self._findings = _Findings()
-        # The firewall starts before the objects that know these: see the ``follow_*`` methods.
+        # The ``follow_*`` methods set these callbacks later, because the firewall starts before their owners.
         self._needed_hosts: Callable[[], list[str]] = list
         self._has_ipv6_containers: Callable[[], bool] = lambda: True
 
     def follow_needed_hosts(self, addresses: Callable[[], list[str]]) -> None:
-        """Report other firewalls' rules that block these hosts, of which the most important comes first."""
+        """Set the callback that lists the hosts which no rule should block, the most important first."""
         self._needed_hosts = addresses
 
     def follow_ipv6_use(self, has_ipv6_containers: Callable[[], bool]) -> None:
-        """Report rules that drop IPv6 between containers only while a container has it."""
+        """Set the callback that tells whether any container has IPv6. Only then are IPv6 drops reported."""
         self._has_ipv6_containers = has_ipv6_containers
 
     async def update(self) -> list[Difference]:
-        """Search the rules that were read last, and read the counters. Returns a difference for each chain
-        that drops packets between containers before tulle's rule accepts them. Raises OSError."""
+        """Search the last snapshot of the rules for obstacles, and read the counters. Raises OSError.
+
+        Returns a difference for each chain that drops packets between containers before tulle's rule accepts
+        them. tulle cannot repair that, so the difference's ``restore`` only raises an error with the remedy.
+        """
         await self._find_obstacles()
         await self.count()
         setting = "bridge/bridge-nf-call-ip{}tables"
@@ -95,7 +103,7 @@ class Diagnosis:
         return found
 
     async def admission(self, source: str) -> str:
-        """See ``Allowlists.admission``. Raises OSError."""
+        """The shell command that adds a source to the mesh port's allowlist, or "". Raises OSError."""
         lists = self._accept_rules.allowlists
         return await asyncio.to_thread(lists.admission, source) if lists is not None else ""
 
@@ -110,7 +118,10 @@ class Diagnosis:
     def losses(
         self, *traffic: Traffic, seen: Sequence[outcome.Loss] = (), versions: Collection[int] = (4, 6)
     ) -> list[Problem]:
-        """Where this traffic has not passed lately, or was just ``seen`` to stop."""
+        """A problem for each place where this traffic has recently been lost, for these IP ``versions``.
+
+        ``seen``: further losses that the caller has just observed, as `trace` does for its probes.
+        """
         tables, found = self._foreign.tables, []
         for path, loss in {loss.path: loss for loss in (*seen, *self.check.outcome.losses())}.items():
             if path.traffic in traffic and path.version in versions:

@@ -1,9 +1,14 @@
-"""Lets the administrator's rules in the iptables chain DOCKER-USER match a container's tulle address in the
-traffic of its ``ports``.
+"""Lets the administrator's rules in the iptables chain DOCKER-USER match a container's tulle address, for
+traffic to the container's Docker ``ports``.
 
-Docker forwards these ports to the container's address on docker_gwbridge, which `docker inspect` does not
-show. tulle's table replaces that address just before the forward chains of iptables, and restores it just
-after them. Docker's rule for the port no longer matches then, so tulle accepts the packets after DOCKER-USER.
+Docker forwards these ports to the container's second address, on docker_gwbridge, which `docker inspect` does
+not show. A rule for the tulle address would never match. So tulle's table rewrites the docker_gwbridge
+address to the tulle address just before the forward chains of iptables, and restores it just after them.
+Docker's own accept rule for the port then no longer matches, so tulle adds an accept rule after DOCKER-USER
+(``AcceptedTraffic.after_docker_user``).
+
+``address_rules`` finds the administrator's rules, ``choose`` decides for each container whether to rewrite
+its address, and ``commands`` builds the table.
 """
 
 from collections import Counter
@@ -33,11 +38,11 @@ _CHAINS = nft.Chain("before", "forward", "filter", -1), nft.Chain("after", "forw
 
 
 class AddressRule(NamedTuple):
-    """A rule in DOCKER-USER that tests an address. ``rest``: the rule without that address."""
+    """A rule in DOCKER-USER that tests an address."""
 
-    condition: Condition
-    rest: ForeignRule
-    name: str
+    condition: Condition  # the test of the address
+    rest: ForeignRule  # the rule without that address, to compare it with other rules
+    name: str  # for messages
 
 
 class PortAddresses(NamedTuple):
@@ -69,10 +74,11 @@ def _without(rule: ForeignRule, address: Condition) -> ForeignRule:
 
 
 class Choice(NamedTuple):
-    """``shows_own``: the rules see the container's tulle address.
+    """Which address of a container DOCKER-USER sees. ``shows_own``: the tulle address.
 
-    If rules need both addresses, it is False, and two rule names explain the conflict: ``ignored_rule`` needs
-    the tulle address, but ``obstacle`` would no longer match then.
+    Some rules may need the tulle address, and others the docker_gwbridge address. ``shows_own`` is then
+    False, and two rule names explain the conflict: ``ignored_rule`` needs the tulle address, but ``obstacle``
+    would stop matching if the address were rewritten.
     """
 
     shows_own: bool
@@ -83,15 +89,17 @@ class Choice(NamedTuple):
 def choose(rules: list[AddressRule], container: PortAddresses) -> Choice:
     """Decide which of a container's two addresses the rules should see.
 
-    It is the tulle address if a rule needs that, and each rule for the docker_gwbridge address has a *twin*
-    for the tulle address: a rule that differs only in the address.
+    Two rules are *twins* if they differ only in their address. The tulle address is chosen if a rule has it
+    as the destination and has no twin for the docker_gwbridge address. In addition, each rule for the
+    docker_gwbridge address must have a twin for the tulle address, so that no rule loses its effect.
     """
-    own, other = (  # the rules that match the tulle address, and the docker_gwbridge address
+    for_own, for_gwbridge = (  # the rules that match each of the two addresses
         [rule for rule in rules if rule.condition.matches({rule.condition.field: single(int(address))})]
         for address in (container.own, container.on_gwbridge)
     )
-    needing = [rule for rule in _without_twin(own, other) if rule.condition.field is Field.DESTINATION]
-    if needing and (obstacles := _without_twin(other, own)):
+    only_for_own = _without_twin(for_own, for_gwbridge)
+    needing = [rule for rule in only_for_own if rule.condition.field is Field.DESTINATION]
+    if needing and (obstacles := _without_twin(for_gwbridge, for_own)):
         return Choice(False, needing[0].name, obstacles[0].name)
     return Choice(bool(needing))
 

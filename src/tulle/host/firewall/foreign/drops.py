@@ -1,4 +1,7 @@
-"""Finds the chains of other processes that drop packets now, to tell users where to look."""
+"""Finds the nftables chains of other firewalls that are dropping packets right now.
+
+`tulle trace` lists them, to tell users where to look. They are found by reading the drop counters twice.
+"""
 
 import time
 from collections.abc import Iterator
@@ -25,7 +28,7 @@ from tulle.host.nftables.owned_table import Table
 
 
 class _Dropping(NamedTuple):
-    """A rule, or the policy of a chain (without a ``handle``)."""
+    """A rule that drops packets, or a chain's drop policy, whose ``handle`` is empty."""
 
     chain: str
     handle: bytes
@@ -60,6 +63,7 @@ def _drops() -> Iterator[tuple[_Dropping, int]]:
 
 
 def _of_others(messages: list[Message]) -> Iterator[tuple[Message, dict[int, bytes]]]:
+    """The chains or rules that are not in tulle's tables, each with its netlink attributes."""
     for message in messages:
         found = dict(attributes(message.body))
         if message.family in FAMILIES.values() and not _is_own(message.family, text_of(found[TABLE])):

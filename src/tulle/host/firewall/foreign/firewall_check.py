@@ -1,8 +1,10 @@
 """Runs the firewall check: whether containers' traffic really passes this host's other firewalls.
 
-It writes and reads the nftables tables with the counters (``checkpoints``), which ``outcome`` judges. The
-tables slow every packet, so they are removed when the daemon stops, and when ``outcome`` finds the host busy
-and no traffic lost.
+The check counts packets before and after the other firewalls' chains. ``checkpoints`` builds the nftables
+tables with the counters, this module writes and reads them, and ``outcome`` finds losses in the counts.
+
+The tables slow every packet. So they are removed when the daemon stops, and the check *pauses* when the host
+is busy and no traffic is being lost.
 """
 
 import asyncio
@@ -41,12 +43,15 @@ class FirewallCheck:
         self._gateway = gateway
 
     def resume(self) -> None:
-        """Count again from the next ``count`` on, because a user is looking for a problem."""
+        """End a pause, as when a user looks for a problem. The next ``count`` writes the tables again."""
         self.outcome.resume(asyncio.get_running_loop().time())
 
     async def count(self, networks: _Networks, other_rules: object) -> Counts:
-        """Read the counters; empty if there are none. ``other_rules``: any value that changes when the
-        rules of the other firewalls do. Raises OSError."""
+        """Read the counters, and then write or remove the tables as needed. Raises OSError.
+
+        Returns the counts; empty if there are no tables. ``other_rules``: any value that changes when the
+        rules of the other firewalls do.
+        """
         async with self._lock:
             if self._gateway is None:
                 return {}
@@ -71,7 +76,7 @@ class FirewallCheck:
                 log.warning("the tables of the firewall check stay until the next start: %s", error)
 
     def _read(self) -> Counts:
-        """Empty if the check has paused, or another process has changed or removed a table."""
+        """The counts; empty if the check has paused, or another process has changed or removed a table."""
         if any(table.difference() for table in self._written):
             return {}
         return {name: packets for table in self._written for name, packets in table.counters().items()}
@@ -89,8 +94,11 @@ class FirewallCheck:
 
 
 def _all_packets() -> int:
-    """The packets that the IP stack has received and sent. A counter in the tables would change the output of
-    `nft list ruleset` all the time, even on an idle host."""
+    """How many packets the IP stack has received and sent, to tell whether the host is busy.
+
+    The number comes from /proc, because a counter in the tables would change the output of `nft list ruleset`
+    all the time, even on an idle host.
+    """
     names, values = (line.split() for line in (_STATISTICS / "snmp").read_text().splitlines()[:2])
     statistics = dict(zip(names, values, strict=True))
     with suppress(FileNotFoundError):  # the kernel has no IPv6

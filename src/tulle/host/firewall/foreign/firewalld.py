@@ -1,8 +1,13 @@
-"""Decides what tulle needs from a firewalld that protects its nftables table (``NftablesTableOwner=yes``).
+"""Decides which settings tulle needs in a firewalld that protects its nftables table
+(``NftablesTableOwner=yes``).
 
-Only the runtime configuration changes (``firewalld_api``); the reconciler repeats it after a reload.
-tulle's interfaces join the zone ``trusted``, and tulle's own table filters what arrives on them. Its ports
-are opened in the default zone, unless an administrator may have restricted them: see ``plan``.
+tulle cannot add accept rules to such a table, so it changes firewalld's configuration instead:
+
+- tulle's interfaces join the zone ``trusted``. tulle's own table filters what arrives on them.
+- Rich rules open tulle's ports in the default zone, unless the administrator may have restricted them.
+
+``plan`` returns these changes, and ``firewalld_api`` makes them. They affect only the runtime configuration,
+so the reconciler repeats them after firewalld reloads.
 """
 
 from collections import Counter
@@ -34,26 +39,23 @@ class Zone(NamedTuple):
     target: str = "default"  # firewalld's verdict for packets that match no rule
     interfaces: tuple[str, ...] = ()
     sources: tuple[str, ...] = ()
-    rules: tuple[str, ...] = ()
+    rules: tuple[str, ...] = ()  # its rich rules
 
 
 @dataclass(frozen=True, slots=True)
 class Settings:
-    """The default zone and the other active zones, and the rich rules of the policies for this host.
+    """firewalld's runtime settings, as far as they concern tulle."""
 
-    ``local``: the bridges of containers and virtual machines on this host, with their subnets.
-    ``egress_zones``: the zones to which the active policies apply.
-    """
-
-    default: str
-    zones: Mapping[str, Zone]
-    policy_rules: tuple[str, ...] = ()
+    default: str  # the name of the default zone
+    zones: Mapping[str, Zone]  # the default zone and the other active zones
+    policy_rules: tuple[str, ...] = ()  # the rich rules of the policies for traffic to this host
     local: Collection[str | IPv4Network | IPv6Network] = ()
-    egress_zones: Collection[str] = ()
+    """The names and subnets of the bridges for this host's containers and virtual machines."""
+    egress_zones: Collection[str] = ()  # the destination zones of all active policies
 
 
 class Change(NamedTuple):
-    """A call that adds an interface or a rich rule to a zone, or removes it."""
+    """A D-Bus call that adds an interface or a rich rule to a zone, or removes it."""
 
     method: str
     zone: str
@@ -61,18 +63,22 @@ class Change(NamedTuple):
 
 
 class Plan(NamedTuple):
-    """``obstacle``: why tulle does not open its mesh port, which no rule covers; otherwise ""."""
+    """The ``changes`` that firewalld needs.
+
+    ``obstacle``: if the mesh port is closed and tulle must not open it, the reason; otherwise "".
+    """
 
     changes: list[Change]
     obstacle: str = ""
 
 
 def plan(settings: Settings, table: ProtectedTable, config: FirewallConfig) -> Plan:
-    """What firewalld lacks. An administrator's decisions take precedence.
+    """Decide what to change in firewalld. The administrator's decisions take precedence:
 
-    An interface stays in the zone that it has, and a port with a rule is left alone. No port is opened if a
-    rule is specifically for tulle, or if firewalld distinguishes between senders: the administrator then
-    chooses who may connect.
+    - An interface that already has a zone stays there.
+    - A port that already has a rule is left alone.
+    - No port is opened if a rule is specifically for one of tulle's ports, or if firewalld treats some
+      senders differently from others. The administrator then chooses which hosts may connect.
     """
     bound = {interface for zone in settings.zones.values() for interface in zone.interfaces}
     changes = [Change("addInterface", TRUSTED, name) for name in _interfaces(config) if name not in bound]
@@ -103,10 +109,11 @@ def _accept(port: int, protocol: str) -> str:
 
 
 def _administrator_rules(settings: Settings, table: ProtectedTable, config: FirewallConfig) -> list[PortRule]:
-    """The rules for ports that apply to packets from other hosts, without tulle's own.
+    """The administrator's rules that match a destination port, and apply to packets from other hosts.
 
-    The default zone's drops precede tulle's rules, so they apply anyway. They are left out, because a ban of
-    one address would otherwise close the port for all hosts.
+    The default zone's drop and log rules are left out. Otherwise a ban of one address would count as a rule
+    for the port, and tulle would leave the port closed for all hosts. The bans still apply, because they
+    precede tulle's rules.
     """
     zones = settings.default, *_external_zones(settings, config)
     chains = tuple(f"filter_IN_{name}_" for name in (*zones, "policy"))
@@ -122,7 +129,7 @@ def _administrator_rules(settings: Settings, table: ProtectedTable, config: Fire
 
 
 def _is_for_tulle(rule: PortRule, config: FirewallConfig) -> bool:
-    """Whether it specifies tulle's ports, and not a range that happens to contain them."""
+    """Whether a rule specifies tulle's ports, and not a range that happens to contain them."""
     return any(config.port <= span.start and span.stop <= config.port + 2 for span in rule.ports)
 
 
@@ -178,10 +185,12 @@ def _accepts_a_source(rule: str) -> bool:
 
 
 def rejects_forwarding(settings: Settings, bridge: str) -> str:
-    """The zone of the bridge, if firewalld forwards nothing to it and no policy decides that; otherwise "".
+    """Check whether firewalld rejects forwarding to the bridge because no policy covers the bridge's zone.
 
-    Only a policy permits forwarding between zones. A new one needs a reload, which would discard the runtime
-    settings of the administrator and of other software, so tulle creates none.
+    Returns that zone if so, and otherwise "".
+
+    Only a policy permits forwarding between zones. A new policy needs a reload, which would discard the
+    runtime settings of the administrator and of other software, so tulle creates none.
     """
     zone = next((name for name, zone in settings.zones.items() if bridge in zone.interfaces), TRUSTED)
     is_accepted = zone == settings.default or settings.zones[settings.default].target == "ACCEPT"
@@ -191,8 +200,8 @@ def rejects_forwarding(settings: Settings, bridge: str) -> str:
 def rejects_containers(bridge: str, default_denies: Collection[str]) -> bool:
     """Whether the bridge has no zone, and the default zone rejects connections to this host.
 
-    If the table is unprotected, tulle leaves the zones alone, and its accept rules do not cover the host's
-    services. Blocking. Raises OSError.
+    This can happen if firewalld's table is unprotected. tulle then leaves the zones alone, and its accept
+    rules do not cover containers' connections to the host's services. Blocking. Raises OSError.
     """
     has_zone = includes(interfaces_of(*TABLE), bridge)
     return not has_zone and chain_name(*TABLE, "filter_INPUT") in default_denies

@@ -1,4 +1,8 @@
-"""Reads and changes firewalld's settings through D-Bus. All functions block, and raise UserError."""
+"""Reads and changes firewalld's settings through D-Bus. The module ``firewalld`` decides on the changes.
+
+tulle uses this API only if firewalld protects its nftables table, so that tulle cannot add rules there. All
+functions block, and raise UserError.
+"""
 
 import logging
 import os
@@ -85,7 +89,7 @@ def apply(changes: Iterable[Change]) -> None:
 
 
 def remove(bridge: str, keep_runtime: bool = False) -> None:
-    """Remove tulle's interfaces and rich rules, also the copies that `--runtime-to-permanent` has made.
+    """Remove tulle's interfaces and rich rules, including copies made by `--runtime-to-permanent`.
 
     With ``keep_runtime``, only these permanent copies are removed. Does nothing unless firewalld protects its
     table, because only then does tulle use its API. An unreachable firewalld is only logged. Raises OSError.

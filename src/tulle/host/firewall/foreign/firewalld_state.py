@@ -1,8 +1,12 @@
-"""Compares a running firewalld with what tulle needs (``firewalld``), and repairs it (``firewalld_api``).
+"""Compares a running firewalld with what tulle needs, and returns the repairs and problems.
 
-firewalld *protects* its table from changes by other processes, unless it is older than 2.2, or has
-``NftablesTableOwner=no``. An unprotected table gets tulle's accept rules like any other, and only a missing
-zone for the bridge is reported.
+Since version 2.2, firewalld *protects* its nftables table from changes by other processes, unless it has
+``NftablesTableOwner=no``. There are two cases:
+
+- The table is protected. The module ``firewalld`` plans changes of firewalld's settings, and
+  ``firewalld_api`` makes them.
+- The table is unprotected. It gets tulle's accept rules like any other firewall's table, and this module only
+  reports if the bridge has no zone.
 """
 
 import asyncio
@@ -21,9 +25,11 @@ log = logging.getLogger(__name__)
 
 
 class FirewalldState:
+    """What was last seen of firewalld. ``differences`` updates it, and the ``blocked_*`` methods read it."""
+
     def __init__(self) -> None:
         self.settings: firewalld.Settings | None = None
-        """None unless they were read from a firewalld that protects its table."""
+        """The cached settings; None unless they were read from a firewalld that protects its table."""
         self._table_of_settings: ProtectedTable | None = None
         """firewalld's table when ``settings`` were read. They are read again when it changes."""
         self._is_protected = False
@@ -33,15 +39,18 @@ class FirewalldState:
     async def differences(
         self, table: ProtectedTable | None, foreign: OtherFirewalls, config: FirewallConfig, has_peers: bool
     ) -> list[Difference]:
-        """What firewalld lacks, if it has this protected ``table``. Empty if its API is unreachable: the
-        caller then reports firewalld's chains like any firewall's chains."""
+        """The settings that firewalld lacks. ``table``: its table if that is protected, and otherwise None.
+
+        The result is empty if firewalld's API is unreachable. The caller then reports firewalld's chains like
+        any other firewall's. ``has_peers``: this host is connected to other hosts.
+        """
         self._is_protected = table is not None
         is_unprotected = table is None and await asyncio.to_thread(nft.exists, "firewalld")
         self._lacks_zone = is_unprotected and await asyncio.to_thread(
             firewalld.rejects_containers, config.bridge, foreign.default_denies("input")
         )
         if table is None:
-            if is_unprotected:  # it may run with NftablesTableOwner=no now
+            if is_unprotected:  # firewalld may have been switched to NftablesTableOwner=no
                 self.settings = None
             return []
         if self.settings is None or self._table_of_settings != table:
@@ -53,7 +62,7 @@ class FirewalldState:
                 self.settings = None
                 return []
             if (await asyncio.to_thread(protected_tables.read_all)).get(firewalld.TABLE) != table:
-                return []  # it was reloading, and its notification causes another comparison
+                return []  # firewalld was reloading; that change causes another comparison
         changes, obstacle = firewalld.plan(self.settings, table, config)
 
         async def apply() -> None:
@@ -70,7 +79,7 @@ class FirewalldState:
         found = []
         if changes:
             found.append(Difference("firewall", "firewalld's settings", "lacked tulle", apply, expected=True))
-        if obstacle and not has_peers:  # otherwise it evidently accepts other hosts
+        if obstacle and not has_peers:  # with connected peers, firewalld evidently accepts other hosts
             found.append(Difference("firewall", "firewalld's rule for tulle's ports", "is missing", refuse))
         return found
 

@@ -1,8 +1,14 @@
 """Reads the nftables tables of other processes, and writes tulle's accept rules into their chains.
 
-These chains also see bridged traffic if ``bridge-nf-call-iptables`` is on, which Docker sets. Chains of
-ebtables (family bridge) always see it. ``chain_policy`` plans where the rules go, and this module applies its
-plans to nftables.
+``read_tables`` decodes the tables, ``chain_policy`` plans where the rules go, and ``apply`` carries out a
+plan. ``legacy_iptables`` does the same for legacy iptables.
+
+Even bridged traffic between containers needs accept rules. The IP chains see it if
+``bridge-nf-call-iptables`` is on, which Docker sets, and the chains of ebtables (family bridge) always see
+it.
+
+An *xt* match is an iptables extension, such as `-m mark`, inside an nftables rule. A *native* match uses only
+nftables' own expressions.
 """
 
 import shutil
@@ -61,7 +67,7 @@ _SKIPPED_TABLE = "kube-proxy"
 _IPTABLES_TABLES = "filter", "raw", "mangle", "security"
 _MAX_RETRIES = 5
 _COUNTER: Expression = {"counter": {"packets": 0, "bytes": 0}}
-"""iptables expects one in every rule that it lists."""
+"""iptables expects a counter in every rule that it lists."""
 
 
 class _Decoded(NamedTuple):
@@ -70,7 +76,7 @@ class _Decoded(NamedTuple):
     chain: str
     rules: list[ForeignRule]
     has_xt: bool  # it uses an extension of iptables (xt), instead of only nftables' own expressions
-    uses_set: bool
+    uses_set: bool  # it looks a value up in a set or map
 
     @property
     def is_ours_with_native_mark(self) -> bool:
@@ -100,8 +106,10 @@ class NftTable(ForeignTable):
         self._has_xt = False
         self._with_native_marks: set[str] = set()  # chains in which tulle's rules match marks without xt
         self.cache: dict[bytes, _Decoded] = {}
-        """The rules by the kernel's message, since ban lists have thousands. A rule that uses a set is left
-        out: the set can change while the message stays the same."""
+        """The decoded rules, by their netlink message. The next reading reuses them, because ban lists have
+        thousands of rules. A rule that uses a set is left out: the set can change while the message stays the
+        same.
+        """
         is_ebtables = decoder.family == FAMILIES["bridge"]
         only_this_table = attribute(TABLE, name_bytes(decoder.table))
         for message in decoder.kernel.dump(GETRULE, decoder.family, only_this_table):
@@ -120,9 +128,10 @@ class NftTable(ForeignTable):
     def needs_xt_marks(self) -> bool:
         """Whether our rules must test marks with iptables' own (xt) match, instead of nftables' native one.
 
-        That holds in the tables of iptables: before 1.8.8, it silently omits the native match, and so saves
-        a rule that accepts everything (https://github.com/kubernetes/kubernetes/issues/112477). But where
-        iptables is not installed, nft cannot save an xt match.
+        They must in the tables that iptables manages. Before 1.8.8, iptables silently omits a native match,
+        and so saves a rule that accepts everything (https://github.com/kubernetes/kubernetes/issues/112477).
+        But nft cannot save an xt match if iptables is not installed, so such a host gets the native match,
+        unless the table already has xt matches.
         """
         return (
             self.family in ("ip", "ip6")
@@ -146,7 +155,10 @@ def _with_comment(rule: ForeignRule, bridge: str) -> ForeignRule:
 
 
 def read_tables(bridge: str, former: Sequence[NftTable] = ()) -> list[NftTable]:
-    """The tables with which other processes filter packets. Blocking. Raises OSError."""
+    """The tables with which other processes filter packets. Blocking. Raises OSError.
+
+    ``former``: the previous result, whose decoded rules are reused.
+    """
     known = {(FAMILIES[table.family], table.name): table.cache for table in former}
     base_chains: dict[tuple[int, str], list[BaseChain]] = {}
     with NftSocket() as kernel:
@@ -176,7 +188,8 @@ def _filter_chain(family: str, chain: Mapping[int, bytes]) -> BaseChain | None:
 def apply(plan: ChainPlan, accepted: AcceptedTraffic | None, bridge: str) -> None:
     """Replace tulle's rules in a chain, in one transaction. Blocking. Raises OSError.
 
-    The requests refer to other rules, which their owner may just have replaced. Then the chain is read again.
+    The requests give positions by the handles of other rules, which their owner may just have replaced. In
+    that case the tables are read again, and a new plan is made from ``accepted``.
     """
     for _ in range(_MAX_RETRIES):
         try:

@@ -1,6 +1,10 @@
-"""The rules of other firewalls, in one form for nftables and legacy iptables, and what they do to a packet.
+"""Models other firewalls' rules, in one form for nftables and legacy iptables, and evaluates packets against
+them.
 
-Only common conditions are understood. Any other one may be true or false, so a result can be "unknown".
+A ``ForeignTable`` has chains of ``ForeignRule`` values, each with its ``Condition`` values and a ``Verdict``.
+A ``Packet`` gives only some fields, so it stands for many packets, such as "any new TCP connection to port
+53". A match therefore has three results: True, False, or None for "unknown, or only some of these packets".
+Only common conditions are understood, and all others always give None.
 """
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -33,16 +37,17 @@ class Field(StrEnum):
     """It is "valid" if the route back to the source uses the incoming interface."""
     REVERSE_PATH_BY_MARK = "fib saddr . mark . iif"
     UNSELECTIVE = "unselective"
-    """Such as a rate limit, or "for this host": it selects neither clients nor services."""
+    """A condition that selects neither clients nor services, such as a rate limit or "for this host"."""
     RATE = "rate"
-    """A limit of packets or connections, of which it is not known whether it matches the excess."""
-    OTHER = "other"
+    """A limit on packets or connections. It is unknown whether it matches below or above the limit."""
+    OTHER = "other"  # a condition that is not understood
 
 
 class Verdict(StrEnum):
-    """``DROP`` includes rejects. ``NONE``: the rule has another action, or none.
+    """What a rule does with a matching packet.
 
-    tulle's own rules have only one other action: they set the mark ``AWAITS_ROUTING``.
+    ``DROP`` includes rejects. ``NONE``: the rule has another action, or none. In one of tulle's own rules,
+    ``NONE`` always means that the rule sets the mark ``AWAITS_ROUTING``.
     """
 
     ACCEPT = auto()
@@ -62,9 +67,9 @@ class Mark(NamedTuple):
 Value = str | range | Mark
 """Addresses and ports are ranges of numbers. An interface name can end with ``*``."""
 Packet = Mapping[Field, Value]
-"""What is known about some packets."""
+"""The known fields of a sample packet. A missing field may have any value."""
 ANY_UPLINK = "any uplink"
-"""In a packet: any interface but loopback."""
+"""An interface name for a sample packet. It stands for any interface but loopback."""
 FAMILIES_OF: Mapping[Value, tuple[str, ...]] = {"ipv4": ("ip", "inet"), "ipv6": ("ip6", "inet")}
 """The families of the tables that see the packets of an IP version."""
 UNLISTED = {4: "198.19.255.254", 6: "2001:2::fffe"}
@@ -86,7 +91,11 @@ def single(number: int) -> range:
 
 
 class Condition(NamedTuple):
-    """A field has one of the ``values``. ``lookup`` replaces them for a named set of addresses."""
+    """One test of a rule: ``field`` has one of the ``values``, or none of them if ``negated``.
+
+    For a named set of addresses, ``values`` is empty, and ``lookup`` asks the kernel whether the set has an
+    address.
+    """
 
     field: Field
     values: tuple[Value, ...] = ()
@@ -94,7 +103,7 @@ class Condition(NamedTuple):
     lookup: Callable[[int], bool] | None = None
 
     def matches(self, packet: Packet) -> bool | None:
-        """None: unknown, or only for some of the packets."""
+        """Whether the packet meets the condition. None: unknown, or only for some of the packets."""
         actual = packet.get(self.field)
         if actual is None:
             return None
@@ -109,7 +118,8 @@ class Condition(NamedTuple):
 
 
 UNKNOWN, UNSELECTIVE = Condition(Field.OTHER), Condition(Field.UNSELECTIVE)
-RATE_LIMIT, NOT_IN_IPSET = Condition(Field.RATE), Condition(Field.OTHER, negated=True)
+RATE_LIMIT = Condition(Field.RATE)
+NOT_IN_IPSET = Condition(Field.OTHER, negated=True)  # `! --match-set`; tulle does not read ipsets
 REVERSE_PATHS = Field.REVERSE_PATH, Field.REVERSE_PATH_BY_MARK
 
 
@@ -135,7 +145,8 @@ def _covers(value: Value, actual: Value) -> bool | None:
 class ForeignRule(NamedTuple):
     """A rule of another firewall: its conditions and its verdict.
 
-    ``target``: the chain of a jump. ``handle``: how its backend refers to it.
+    ``target``: the chain of a jump or goto. ``handle``: identifies the rule, by its nftables handle or, in
+    legacy iptables, by its text.
 
     A verdict map becomes several rules with the same handle.
     """
@@ -152,7 +163,7 @@ class ForeignRule(NamedTuple):
 
     @property
     def meaning(self) -> tuple[frozenset[Condition], Verdict, str]:
-        """What stays the same when a tool saves and loads it correctly."""
+        """The parts of the rule that survive if a tool saves and loads it correctly, for comparisons."""
         return frozenset(self.conditions), self.verdict, self.comment
 
     def matches(self, packet: Packet) -> bool | None:
@@ -175,15 +186,16 @@ class BaseChain(NamedTuple):
 
 
 class Place(NamedTuple):
-    """An index in ``ForeignTable.rules``, or the end of the chain."""
+    """A position in a chain, not counting tulle's rules. It can also be the end of the chain."""
 
     chain: str
     position: int
 
 
 class ForeignTable:
-    """Another firewall's table, in which the fate of a packet can be evaluated. ``chains`` includes tulle's
-    rules.
+    """Another firewall's table, against which packets can be evaluated.
+
+    ``chains`` has all rules, including tulle's. ``rules`` and the evaluation leave tulle's rules out.
     """
 
     def __init__(
@@ -212,7 +224,7 @@ class ForeignTable:
                     pending.append(rule.target)
 
     def fingerprint(self) -> int:
-        """The same for each reading of the same rules."""
+        """A hash that stays the same as long as the table's rules do."""
         rules = (
             (chain, rule.handle, rule.verdict, *((each.values, each.negated) for each in rule.conditions))
             for chain, rules in self.chains.items()
@@ -225,16 +237,19 @@ class ForeignTable:
         return False
 
     def chain_name(self, chain: str) -> str:
-        """For messages."""
+        """The chain's full name, for messages."""
         return f"{self.family} {self.name} {chain}"
 
     def rule_name(self, place: Place) -> str:
-        """For messages."""
+        """A description by which the user can find the rule, for messages."""
         handle = self.rules(place.chain)[place.position].handle
         return f"the rule with handle {handle} in `nft -a list chain {self.chain_name(place.chain)}`"
 
     def dropping_rule(self, chain: str, packet: Packet, accepts: frozenset[Place]) -> Place | None:
-        """The rule that certainly drops these packets. ``accepts``: the rules that tulle's rules override."""
+        """The rule that certainly drops these packets, or None.
+
+        ``accepts``: the places that count as accepting the packets, because tulle's accept rule comes first.
+        """
         result = self._evaluate(chain, packet, accepts)
         return result if isinstance(result, Place) else None
 
@@ -244,8 +259,10 @@ class ForeignTable:
         return isinstance(result, Place) or (base.has_drop_policy and result is Verdict.RETURN)
 
     def _evaluate(self, chain: str, packet: Packet, accepts: frozenset[Place]) -> Place | Verdict:
-        """The rule that certainly drops these packets. Otherwise ACCEPT if any rule may accept them, or else
-        RETURN: they may leave the chain without a verdict.
+        """Follow the packets through a chain and the chains that it calls.
+
+        Returns the place of the rule that certainly drops them. Otherwise it returns ACCEPT if any rule may
+        accept them, or else RETURN: they may leave the chain without a verdict.
         """
         may_return = False  # a rule so far may have made the packets leave this chain
         for position, rule in enumerate(self.rules(chain)):
@@ -261,10 +278,10 @@ class ForeignTable:
                 may_return = True  # a return, or the end of a goto's chain
             if matches is None or result in (Verdict.LOG, Verdict.NONE):
                 continue
-            if may_return:  # by this rule or an earlier one, so no drop is certain
+            if may_return:  # the packets may have left the chain by now, so no drop is certain
                 break
-            # This rule drops, or calls a chain that does. Blame a conditional jump if that drop has no
-            # conditions, because then the jump has selected the packet.
+            # This rule drops, or calls a chain that does. Report the rule that has selected the packets: the
+            # called chain's drop rule, unless it has no conditions and this jump has some.
             is_specific = isinstance(result, Place) and self.rules(result.chain)[result.position].conditions
             return result if is_specific or (rule.target and not rule.conditions) else place
         return Verdict.RETURN

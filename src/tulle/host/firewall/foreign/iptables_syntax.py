@@ -56,12 +56,15 @@ def _split(text: str) -> list[str]:
 
 
 def _conditions(words: Sequence[str]) -> Iterator[Condition]:
-    counts_connections, is_limit = "--set" in words or "--hitcount" in words, False
+    """The conditions in the words before a rule's target. ``UNKNOWN`` stands for what is not understood."""
+    # With these options, `-m recent` is part of a rate limit. Otherwise it looks clients up.
+    counts_connections = "--set" in words or "--hitcount" in words
+    is_limit = False  # the current word belongs to a match that limits a rate
     for index, option in enumerate(words):
         arguments = words[index + 1 : index + 3]
         if option == "-m" and arguments:
             is_limit = arguments[0] in RATE_MATCHES or (arguments[0] == "recent" and counts_connections)
-        if is_limit:  # the options of a match follow it
+        if is_limit:  # yield one condition for the match, and skip its options
             yield from [RATE_LIMIT] if option == "-m" else ()
             continue
         if not option.startswith("-") or (option == "-m" and arguments and arguments[0] in _KNOWN_MATCHES):
@@ -73,7 +76,7 @@ def _conditions(words: Sequence[str]) -> Iterator[Condition]:
             continue
         try:
             yield _condition(option, arguments, negated=index > 0 and words[index - 1] == "!")
-        except ValueError, IndexError:  # such as a netmask that is no prefix
+        except ValueError, IndexError:  # such as a netmask that is not a prefix
             yield UNKNOWN
 
 

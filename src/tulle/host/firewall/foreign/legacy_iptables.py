@@ -1,7 +1,8 @@
 """Reads the tables of legacy iptables, if it is in use, and writes tulle's accept rules into their chains.
 
-nftables neither shows nor overrides them. This backend of ``chain_policy`` runs ``iptables-legacy`` and
-``ip6tables-legacy``, which every host with such rules has. Its functions block, and raise IptablesRefused.
+nftables neither shows nor overrides these tables. So this module runs ``iptables-legacy`` and
+``ip6tables-legacy``, which every host with such rules has. ``chain_policy`` plans where tulle's rules go. All
+functions block, and raise IptablesRefused.
 """
 
 import fcntl
@@ -20,15 +21,15 @@ _PROGRAMS = {"ip": "iptables-legacy", "ip6": "ip6tables-legacy"}
 _TIMEOUT = 10
 """Seconds for which a change waits for other processes that change the tables."""
 _SHORT_TIMEOUT = 1
-"""The same for a check."""
+"""Seconds for which ``read_unless_locked`` waits for these processes."""
 _LOCK_FILE = Path("/run/xtables.lock")
 _TABLES = "filter", "raw", "mangle"
 _LOCKED = 4
-"""Exit status if another process holds the lock for longer."""
+"""The exit status of iptables if another process still holds the lock after the timeout."""
 
 
 class IptablesRefused(OSError):
-    """One of the programs failed; the text is its error message."""
+    """An iptables command has failed. The text is its error message."""
 
 
 class _Locked(IptablesRefused):
@@ -36,7 +37,7 @@ class _Locked(IptablesRefused):
 
 
 class LegacyTable(ForeignTable):
-    """The handle of a rule is its text."""
+    """A table of legacy iptables. Its rules have no handles, so ``ForeignRule.handle`` is the rule's text."""
 
     @property
     def command(self) -> str:
@@ -56,7 +57,7 @@ def in_use() -> bool:
 
 
 def read_tables(timeout: int = _TIMEOUT) -> list[LegacyTable]:
-    """An unchanged table is the same object as before."""
+    """Read all legacy tables that can filter. An unchanged table is the same object as in the last call."""
     return [
         parse(family, table, _run(family, "-t", table, "-S", timeout=timeout))
         for family in _PROGRAMS
@@ -66,7 +67,7 @@ def read_tables(timeout: int = _TIMEOUT) -> list[LegacyTable]:
 
 
 def read_unless_locked() -> list[LegacyTable] | None:
-    """None while another process holds the lock of the tables, so that other checks do not wait for it."""
+    """Like ``read_tables``, but None while another process holds the lock, so that other checks go on."""
     try:
         return None if _is_locked() else read_tables(_SHORT_TIMEOUT)
     except _Locked:
@@ -75,7 +76,10 @@ def read_unless_locked() -> list[LegacyTable] | None:
 
 @lru_cache(maxsize=8)
 def parse(family: str, table: str, listed: str) -> LegacyTable:
-    """The table in the output of ``iptables -S``. Some hosts have thousands of rules, which rarely change."""
+    """Parse the output of ``iptables -S``.
+
+    The result is cached, because some hosts have thousands of rules, which rarely change.
+    """
     lines = [line.split(" ", 2) for line in listed.splitlines() if line.startswith(("-P ", "-N ", "-A "))]
     chains: dict[str, list[ForeignRule]] = {line[1]: [] for line in lines}
     base_chains = []
@@ -106,7 +110,7 @@ def run_on_table(version: int, table: str, *arguments: str) -> str:
 
 
 def _is_locked() -> bool:
-    """Whether another process holds the lock now. The program itself waits for at least a second."""
+    """Whether another process holds the lock now. iptables itself would wait for at least a second."""
     try:
         with _LOCK_FILE.open() as file:
             fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
@@ -120,7 +124,7 @@ def _is_usable(family: str, table: str) -> bool:
 
 
 def _existing(family: str) -> set[str]:
-    """The names of the tables. Calling the program would create one."""
+    """The names of the existing tables. They come from /proc, because running iptables would create one."""
     try:
         return set((_TABLES_IN_USE / f"{family}_tables_names").read_text().split())
     except OSError:
@@ -128,7 +132,11 @@ def _existing(family: str) -> set[str]:
 
 
 def _run(family: str, *arguments: str, timeout: int, script: str = "") -> str:
-    """``script``: the input for iptables-restore, which is the same executable under another name."""
+    """Run iptables for a family, and return its output.
+
+    With a ``script``, run iptables-restore with that input instead. It is the same executable under another
+    name.
+    """
     program = _PROGRAMS[family]
     try:
         done = subprocess.run(

@@ -1,4 +1,5 @@
-"""Decodes nftables rules into ``foreign_rules``. The numbers are from linux/nf_tables.h.
+"""Decodes the kernel's nftables rules into ``ForeignRule`` values, so that tulle can evaluate other
+firewalls. The numbers are from linux/nf_tables.h.
 
 The kernel stores a rule as a sequence of expressions: one loads a field into a register, ``bitwise`` may mask
 it, and ``cmp``, ``range`` or ``lookup`` tests it. Each test becomes a ``Condition``. What is not understood
@@ -43,7 +44,7 @@ from tulle.host.netlink.notifications import attributes
 from tulle.host.nftables.nfnetlink import FAMILIES, RULE_CHAIN, Attributes, NftSocket, key_of, text_of
 
 # The numbers of netlink attributes and of their values, by the kind of expression.
-_LOAD_REGISTER, _KEY = 1, 2  # of ``meta`` and ``ct``; without that register, they set a value
+_LOAD_REGISTER, _KEY = 1, 2  # of ``meta`` and ``ct``, which set a value instead if they have no load register
 _PAYLOAD_HEADER, _PAYLOAD_OFFSET, _PAYLOAD_LENGTH = 2, 3, 4
 _OPERATOR, _OPERAND, _RANGE_END = 2, 3, 4
 _EQUAL, _NOT_EQUAL, _LESS, _AT_MOST, _GREATER, _AT_LEAST = range(6)
@@ -72,7 +73,10 @@ _INDEX_SIZE = 4  # of an interface index; tells `iif` from `iifname`
 
 
 class _Loaded(NamedTuple):
-    """What a register holds. ``size``: the bytes of the whole field."""
+    """The field that a register holds. ``size``: the field's whole length in bytes, where it matters.
+
+    ``mask``: what a ``bitwise`` expression has ANDed it with since; empty if none has.
+    """
 
     field: Field
     size: int = 0
@@ -80,6 +84,7 @@ class _Loaded(NamedTuple):
 
 
 _OTHER = _Loaded(Field.OTHER)
+# The fields that ``meta`` and ``ct`` load, by the number of their key.
 _KEYS = {
     ("meta", 1): _Loaded(Field.UNSELECTIVE),  # the EtherType
     ("meta", 19): _Loaded(Field.UNSELECTIVE),  # the packet type
@@ -127,7 +132,7 @@ class Decoder(NamedTuple):
         build = partial(ForeignRule, comment=rule.comment, handle=str(number_of(rule.handle)))
         conditions: list[Condition] = []
         loaded = _OTHER  # what the next test examines
-        begins_test = True  # nothing was loaded since the last test
+        begins_test = True  # nothing was loaded since the last test, so the next load begins a new one
         for kind, data in rule.expressions:
             attrs = dict(attributes(data))
             if _is_action(kind, attrs):
@@ -163,13 +168,15 @@ class Decoder(NamedTuple):
         return self.kernel.members(self.family, self.table, text_of(lookup[_LOOKUP_SET]))
 
     def _lookup(self, loaded: _Loaded, attrs: Attributes) -> Condition:
+        """The condition for a lookup in a set, such as `tcp dport { 80, 443 }` or `ip saddr @banned`."""
         name, negated = text_of(attrs[_LOOKUP_SET]), number_of(attrs.get(_LOOKUP_INVERTED, b"")) == 1
         if loaded.field in _WITHOUT_SETS or loaded.mask or _LOOKUP_RESULT in attrs:
             return UNKNOWN
-        if loaded.field in _ADDRESSES and not name.startswith(_ANONYMOUS):  # ban lists are huge
+        if loaded.field in _ADDRESSES and not name.startswith(_ANONYMOUS):
+            # A named set may be a huge ban list, so ask the kernel about single addresses when needed.
             return Condition(loaded.field, (), negated, partial(self._has_member, name, loaded.size))
         keys = [key for key, _ in _entries(loaded, self._members(attrs))]
-        if not all(keys):  # it has the member `*`
+        if not all(keys):  # the set has the catch-all member `*`
             return UNKNOWN
         values = tuple(value for (condition,) in keys for value in condition.values)
         return Condition(loaded.field, values, negated)
@@ -182,13 +189,14 @@ class Decoder(NamedTuple):
 
 
 def _is_action(kind: str, attrs: Attributes) -> bool:
-    """Whether an expression lets all packets pass on to the next one."""
+    """Whether an expression is an action or a verdict, such as a counter, instead of part of a test."""
     if kind == "objref":
         return number_of(attrs.get(_OBJECT_TYPE, b"")) == _COUNTER_OBJECT
     return kind in _ACTIONS or (kind == "dynset" and _DYNSET_STATEMENTS.isdisjoint(attrs))
 
 
 def _load(kind: str, attrs: Attributes, is_ipv6: bool) -> _Loaded:
+    """The field that a ``meta``, ``ct``, ``payload`` or ``fib`` expression loads."""
     if _LOAD_REGISTER not in attrs:
         return _OTHER
     if kind == "fib":
@@ -205,6 +213,7 @@ def _load(kind: str, attrs: Attributes, is_ipv6: bool) -> _Loaded:
 
 
 def _comparison(loaded: _Loaded, attrs: Attributes) -> Condition:
+    """The condition for a ``cmp`` or ``range`` expression."""
     operator, operand = number_of(attrs[_OPERATOR]), value_of(attrs[_OPERAND])
     if _RANGE_END not in attrs and operator in (_EQUAL, _NOT_EQUAL):
         return _equality(loaded, operand, operator == _NOT_EQUAL)
@@ -239,7 +248,7 @@ def _equality(loaded: _Loaded, operand: bytes, negated: bool = False) -> Conditi
     elif field in _NUMERIC:  # a prefix, given by a mask or by an operand that is shorter than the field
         first, netmask = (int.from_bytes(part.ljust(loaded.size, b"\0")) for part in (operand, mask))
         count = (1 << 8 * loaded.size) - netmask
-        if count.bit_count() != 1:  # the mask is no prefix
+        if count.bit_count() != 1:  # the mask is not a prefix
             return UNKNOWN
         value = range(first, first + count)
     elif field is Field.OTHER or loaded.mask:
@@ -254,9 +263,10 @@ def _equality(loaded: _Loaded, operand: bytes, negated: bool = False) -> Conditi
 
 
 def _entries(loaded: _Loaded, members: Sequence[bytes]) -> Iterator[tuple[tuple[Condition, ...], bytes]]:
-    """The condition for each member of a set, and its data in a map. The member `*` has none, and is last.
+    """Decode the members of a set or map. For each, yield the conditions that match its key, and its data.
 
-    In a set of intervals, each begins at one member and ends before the next.
+    A member has one condition. The catch-all member `*` has none, and comes last. In a set of intervals, the
+    kernel stores each interval as two members: its start, and the first value after its end.
     """
     flags = {member: number_of(part_of(member, _ELEMENT_FLAGS)) for member in members}
     keyed = (member for member in members if flags[member] != _CATCH_ALL)

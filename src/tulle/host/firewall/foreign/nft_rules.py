@@ -1,4 +1,8 @@
-"""Splits the kernel's nftables rules into their expressions. The numbers are from linux/nf_tables.h."""
+"""Splits a netlink message with an nftables rule into the rule's expressions, and finds its verdict.
+
+This is the first step in reading other firewalls; ``nft_conditions`` then decodes the expressions. The
+numbers are from linux/nf_tables.h.
+"""
 
 from dataclasses import dataclass
 
@@ -8,7 +12,7 @@ from tulle.host.nftables.nfnetlink import FAMILIES, RULE_EXPRESSIONS, RULE_HANDL
 
 FAMILY_NAMES = {number: name for name, number in FAMILIES.items()}
 DROP = 0
-"""The number of this verdict."""
+"""The kernel's number for the verdict "drop"."""
 XT_NAME, XT_REVISION, XT_INFO = 1, 2, 3
 """The attributes of a match or target of iptables."""
 XT_TARGETS = {"DROP": Verdict.DROP, "REJECT": Verdict.DROP, "LOG": Verdict.LOG, "NFLOG": Verdict.LOG}
@@ -50,7 +54,7 @@ class Rule:
 
 
 def parse_rule(body: dict[int, bytes]) -> Rule:
-    """The rule with these attributes. `iptables-restore` stores its comment as an expression."""
+    """Parse a rule's netlink attributes. `iptables-restore` stores a rule's comment as an expression."""
     expressions, comment = [], comment_of(body)
     for _, expression in attributes(body.get(RULE_EXPRESSIONS, b"")):
         parts = dict(attributes(expression))
@@ -73,7 +77,7 @@ def value_of(data: bytes) -> bytes:
 
 
 def verdict_of(data: bytes) -> tuple[Verdict, str]:
-    """The verdict in such an attribute, and the chain of a jump."""
+    """The verdict in a data attribute, and the chain of a jump or goto."""
     verdict = dict(attributes(part_of(data, _DATA_VERDICT)))
     code = number_of(verdict.get(_VERDICT_CODE, b""))
     return _VERDICTS.get(code, Verdict.NONE), text_of(verdict.get(_VERDICT_CHAIN, b""))
@@ -85,5 +89,5 @@ def number_of(content: bytes) -> int:
 
 
 def chain_name(family: int, table: str, name: str) -> str:
-    """As ``nft list chain`` wants it."""
+    """The chain's full name, as `nft list chain` expects it."""
     return f"{FAMILY_NAMES[family]} {table} {name}"

@@ -12,7 +12,11 @@ from tulle.host.nftables.nfnetlink import NftSocket
 
 
 class OtherFirewalls:
-    """All methods block, and raise OSError. ``bridge``: tulle's bridge."""
+    """A snapshot of all other firewalls' tables. ``bridge``: tulle's bridge.
+
+    ``read`` updates the snapshot, ``changes`` finds the chains in which tulle's accept rules are wrong, and
+    ``apply`` corrects one of them. All methods block, and raise OSError.
+    """
 
     def __init__(self, bridge: str) -> None:
         self._bridge = bridge
@@ -27,11 +31,11 @@ class OtherFirewalls:
         any table, including tulle's own.
         """
         self.fingerprint = 0
-        """Changes with the rules of ``tables``, but not with tulle's own tables."""
+        """A hash of the rules in ``tables``. Changes of tulle's own tables do not affect it."""
         self.saved = SavedRules()
 
     def read(self) -> None:
-        """Read what has changed."""
+        """Update the snapshot. nftables is read only if the kernel has counted a change."""
         with NftSocket() as kernel:
             generation = kernel.generation()
         legacy = legacy_iptables.read_unless_locked() if legacy_iptables.in_use() else []

@@ -1,10 +1,10 @@
-"""Detects tulle's traffic that another firewall drops completely, for ``tulle status``: packets that enter a
-stretch of this host's IP stack and never leave it.
+"""Detects kinds of tulle's traffic that another firewall drops completely, for `tulle status`.
 
-It only reads the counters of ``checkpoints``. If even one packet passes, nothing is reported: the firewall
-then drops selectively, as for scans and bans. If none passes, the administrator may still intend that, so
-`status` shows a note (``PACKETS_FILTERED``). It warns (``PACKETS_LOST``) only of losses that no policy has a
-reason for, such as the replies to accepted requests.
+``checkpoints`` counts each kind of packet (a ``StackPath``) where it enters the other firewalls' hooks, and
+where it leaves them. This module compares these counts, without I/O. If even one packet passes, nothing is
+reported: the firewall then drops selectively, as for scans and bans. If none passes, the administrator may
+still intend that, so `status` shows a note (``PACKETS_FILTERED``). It warns (``PACKETS_LOST``) only of losses
+that no policy has a reason for, such as the replies to accepted requests.
 """
 
 import math
@@ -18,7 +18,7 @@ from tulle.host.firewall.marks import MASK
 from tulle.problems import Code, Problem
 
 MIN_LOST = 3
-"""Lost packets for a report. Fewer may only have been in flight between two counters as they were read."""
+"""How many lost packets a report needs. Fewer may just have been in flight between the two counters."""
 LOSS_LIFETIME = 600.0
 """Seconds for which a loss is reported after its last packet."""
 PROOF_LIFETIME = 3600.0
@@ -29,6 +29,7 @@ MIN_COUNTING = 30.0
 """Seconds for which even a busy host counts: enough to repeat what failed, and run `status` again."""
 
 Counts = Mapping[str, int]
+"""The packets of each counter, by its name."""
 
 
 class Loss(NamedTuple):
@@ -58,6 +59,7 @@ class Outcome:
     def __init__(self) -> None:
         self.is_counting = True
         self._earliest_pause = -math.inf
+        # The arguments of the last ``record``
         self._counts: Counts = {}
         self._read_at, self._all_packets = -math.inf, 0
         self._rules: object = None
@@ -79,7 +81,7 @@ class Outcome:
         before, self._counts = self._counts, counts
         is_busy = all_packets - self._all_packets >= BUSY_RATE * max(now - self._read_at, 1)
         self._read_at, self._all_packets = now, all_packets
-        if rules != self._rules:
+        if rules != self._rules:  # earlier evidence says nothing about the new rules
             self._rules, self._passed_at, self._lost = rules, {}, {}
             self.resume(now)
             return
@@ -134,7 +136,7 @@ def describe(loss: Loss, tables: Sequence[ForeignTable], bridge: str, reverse_pa
 
 
 def _chains(tables: Iterable[ForeignTable], path: StackPath, verdict: Verdict) -> str:
-    """The chains of a path that have this verdict, hook by hook."""
+    """The names of the base chains at a path's hooks that can reach this verdict, for a message."""
     families = FAMILIES_OF[f"ipv{path.version}"]
 
     def has_verdict(table: ForeignTable, base: BaseChain) -> bool:

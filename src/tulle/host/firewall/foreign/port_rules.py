@@ -1,15 +1,21 @@
 """Finds the input rules of the host's own firewall that restrict a published port, such as `ufw deny 8080`.
 
 A published port is forwarded, so input chains never see its clients. tulle therefore evaluates these chains
-itself, and does not forward the clients that they would refuse (``firewall/restricted_ports.py``).
+itself, without I/O. ``restrictions`` returns the clients that they would admit, and
+``firewall/restricted_ports.py`` forwards only those.
 
-A chain restricts a port only if it refuses an unknown client, and a rule *names* the port: the rule that
-refuses, or a rule that accepts the port for a list of sources or interfaces. A default deny alone never
-does, because publishing the port is the user's request. Bans and rate limits are ignored. In a restricted
-port's list, a ban applies only if it has the port itself, as in `ufw deny from ADDRESS to any port 8080`.
+A rule *names* a port if it matches that port number explicitly. A chain restricts a port in two cases:
 
-Rules compare a few ranges of ports and addresses, and a few interface names. So one sample packet for each
-*segment* between their bounds shows what happens to all packets. No I/O.
+- A rule that names the port drops an unknown client.
+- A rule that names the port accepts a list of sources or interfaces, and the chain drops other clients.
+
+A default deny alone never restricts a port, because publishing the port is the user's request. Rate limits
+are ignored, and so are *bans*, which drop certain sources. A ban applies only if the port is restricted
+anyway and the ban names it, as in `ufw deny from ADDRESS to any port 8080`.
+
+Rules compare only a few ranges of ports and addresses, and a few interface names. The bounds of these ranges
+cut all ports and addresses into *segments*, within which all packets have the same fate. So it is enough to
+evaluate one sample packet for each segment.
 """
 
 from bisect import bisect_left, bisect_right
@@ -42,11 +48,13 @@ _MAX_NAMED_PORTS = 32_767
 """A rule for a longer range, such as 1024 to 65535, is a default and names no port."""
 _UNSELECTIVE = Field.UNSELECTIVE, Field.RATE
 _UFW_DEFAULT = "ufw-skip-to-policy-", "ufw6-skip-to-policy-"
-"""ufw's after.rules send some noisy ports, such as 445, to these chains: its default deny without logging."""
+"""These chains are ufw's default deny without logging. Its after.rules send some noisy ports there, such as
+445. Such a rule does not count as naming the port.
+"""
 
 
 class Admitted(NamedTuple):
-    """The ``sources`` that may connect through an ``interface`` to some of the host's addresses.
+    """The ``sources`` that may connect through an ``interface`` to the host's addresses in ``destinations``.
 
     Addresses are ranges of numbers. An interface name can end with ``*``.
     """
@@ -59,7 +67,9 @@ class Admitted(NamedTuple):
 class Restriction(NamedTuple):
     """Who may use some ports over one IP version, according to the input ``chains`` with these names.
 
-    The first entry of ``admitted`` that has a packet's interface and destination applies; the last has all.
+    The first entry of ``admitted`` that matches a packet's interface and destination applies. The last entry
+    matches every packet.
+
     ``is_incomplete``: a rule admits further clients by a condition that tulle cannot express, such as a named
     set. The ports stay closed to these clients.
     """
@@ -120,7 +130,11 @@ def restrictions(tables: Sequence[ForeignTable], published: Iterable[PortRange])
 
 
 class _Sources:
-    """All source addresses of an IP version, cut into segments. A set of segments is a bit mask."""
+    """All source addresses of an IP version, cut into segments.
+
+    A set of sources is an integer, with one bit for each segment. ``all`` has all bits. ``unlisted`` has the
+    bit of an address that no allowlist contains, which stands for an unknown client.
+    """
 
     def __init__(self, rules: Iterable[ForeignRule], version: int) -> None:
         self._version = version
@@ -130,12 +144,14 @@ class _Sources:
         self.unlisted = 1 << bisect_right(self._starts, int(ip_address(UNLISTED[version]))) - 1
 
     def selected(self, condition: Condition) -> int:
+        """The set of the sources that meet a condition. A named set counts as empty."""
         mask = 0
         for span in _of_version(condition, self._version):
             mask |= (1 << bisect_left(self._starts, span.stop)) - (1 << bisect_left(self._starts, span.start))
         return self.all & ~mask if condition.negated else mask
 
     def spans(self, mask: int) -> tuple[range, ...]:
+        """The address ranges of a set of sources, with adjacent segments joined."""
         joined: list[range] = []
         for segment in (each for bit, each in enumerate(self._segments) if mask >> bit & 1):
             is_adjacent = joined and joined[-1].stop == segment.start
@@ -144,12 +160,15 @@ class _Sources:
 
 
 class _Outcome(NamedTuple):
-    """What a chain does with each source, as masks of ``_Sources``. ``denied``: the sources that it drops
-    with a rule that names the port, or after a jump that does. All others meet a default deny or a ban."""
+    """What a chain does with each source, as bit masks of ``_Sources``.
+
+    A source that is in none of the masks is dropped by a rule that does not name the port, such as a default
+    deny.
+    """
 
     accepted: int
-    returned: int
-    denied: int
+    returned: int  # leaves the chain without a verdict
+    denied: int  # dropped by a rule that names the port, or after a jump that names it
 
 
 class _InputChain:
@@ -166,9 +185,10 @@ class _InputChain:
         return (rule for rules in self._rules.values() for rule in rules)
 
     def outcome(self, packet: Packet, sources: _Sources) -> _Outcome:
-        """The result for all sources of an otherwise equal packet."""
+        """Evaluate a packet for all sources at once. In the result, the chain's policy has been applied."""
 
         def walk(chain: str, pending: int, is_named: bool) -> _Outcome:
+            """``pending``: the sources without a verdict. ``is_named``: a jump to here has named the port."""
             accepted = returned = denied = 0
             for rule in self._rules.get(chain, ()):
                 has_port = is_named or _names_port(rule, packet)
@@ -182,7 +202,7 @@ class _InputChain:
                 )
                 if rule.target:
                     result = walk(rule.target, matched, has_port)
-                if not is_certain:  # it drops nobody for certain
+                if not is_certain:  # the rule may not match, so ignore its drops, but keep its accepts
                     matched, result = result.accepted | result.returned, result._replace(denied=0)
                 accepted, denied = accepted | result.accepted, denied | result.denied
                 pending &= ~matched
@@ -196,7 +216,11 @@ class _InputChain:
         return _Outcome(accepted if self._base.has_drop_policy else accepted | returned, 0, denied)
 
     def lists(self, port: Packet) -> Iterator[list[Condition]]:
-        """For each rule that lets only some clients pass at this named port, the conditions for them."""
+        """Find the port's allowlists: the rules that name it, and let only some clients pass.
+
+        For each such rule, yield the conditions that select these clients.
+        """
+        # The chains to visit, whether a jump there has named the port, and the jumps' conditions for clients.
         paths: list[tuple[str, bool, list[Condition]]] = [(self._base.name, False, [])]
         for chain, is_named, selected in paths:  # the loop appends to the list
             for rule in self._rules.get(chain, ()):
@@ -206,17 +230,23 @@ class _InputChain:
                 clients = [*selected, *(each for each in rule.conditions if _selects_clients(each, port))]
                 if rule.target and (rule.target, has_port, clients) not in paths:
                     paths.append((rule.target, has_port, clients))
-                elif rule.verdict is Verdict.DROP:
+                elif rule.verdict is Verdict.DROP:  # only a negation, as in `! -s LAN -j DROP`, is a list
                     clients = [each for each in clients if each.negated and each.field is not Field.INCOMING]
                 if has_port and clients and not rule.target:
                     yield clients
 
 
 def _match(rule: ForeignRule, packet: Packet, sources: _Sources, has_port: bool) -> tuple[int, bool]:
-    """The sources that a rule may match, and whether it certainly does.
+    """Return the sources that a rule may match, and whether it certainly matches them.
 
-    A named set is taken to be empty, so that an unknown list fails closed. An unknown test is false, except
-    in a return that is not about the port: that is usually "for this host", as in ufw-not-local.
+    ``has_port``: the rule, or a jump to it, names the port. Conditions that cannot be evaluated are treated
+    as follows:
+
+    - A named set of sources or an ipset counts as empty, so that an unknown allowlist admits no client. A
+      lookup of the destination in a named set counts as true.
+    - An unselective condition, such as a rate limit, makes the match uncertain.
+    - Any other condition counts as false. The exception is a return without ``has_port``, whose match is
+      uncertain: its condition usually means "for this host", as in the chain ufw-not-local.
     """
     matched, is_certain = sources.all, True
     for condition in rule.conditions:
@@ -234,6 +264,7 @@ def _match(rule: ForeignRule, packet: Packet, sources: _Sources, has_port: bool)
 
 
 def _restriction(chains: Sequence[_InputChain], ports: PortRange, version: int) -> Restriction | None:
+    """The restriction of one segment of ports over one IP version; None if no chain restricts it."""
     port: Packet = {
         Field.PROTOCOL: ports.protocol,
         Field.PORT: single(ports.first),
@@ -247,27 +278,29 @@ def _restriction(chains: Sequence[_InputChain], ports: PortRange, version: int) 
     chains = [chain for chain in chains if chain.table.family in FAMILIES_OF[packet[Field.FAMILY]]]
     rules = [rule for chain in chains for rule in chain.all_rules() if rule.matches(packet) is not False]
     sources, everywhere = _Sources(rules, version), ALL_ADDRESSES[version]
-    restricting: dict[_InputChain, None] = {}
+    restricting: dict[_InputChain, None] = {}  # an ordered set, which ``entry_for`` fills
 
     def entry_for(interface: str, destinations: range) -> Admitted:
-        arriving, admitted = (
-            {**packet, Field.INCOMING: interface, Field.DESTINATION: destinations},
-            sources.all,
-        )
+        arriving = {**packet, Field.INCOMING: interface, Field.DESTINATION: destinations}
+        admitted = sources.all
         for chain in chains:
             accepted, _, denied = chain.outcome(arriving, sources)
-            if sources.unlisted & (~accepted if chain.table.name in with_list else denied):
+            # If the table has an allowlist for the port, any drop counts. Otherwise it must name the port.
+            refused = ~accepted if chain.table.name in with_list else denied
+            if sources.unlisted & refused:
                 restricting[chain] = None
                 admitted &= accepted
         return Admitted(interface, destinations, sources.spans(admitted))
 
     destinations = _segments(everywhere, _spans(rules, Field.DESTINATION, version))
-    found: list[Admitted] = []  # from the general to the specific, and only what differs
+    found: list[Admitted] = []  # the general entries first; the result has the reverse order
     for interface in _interfaces(rules):
+        # One entry for all destinations, from the largest segment, and one for each segment that differs.
         by_destination = [entry_for(interface, span) for span in destinations]
         usual = max(by_destination, key=lambda entry: entry.destinations.stop - entry.destinations.start)
         entries = [usual._replace(destinations=everywhere)]
         entries += (entry for entry in by_destination if entry.sources != usual.sources)
+        # Skip this interface if a wider pattern already gives it the same destinations and sources.
         wider = [entry for entry in found if fnmatchcase(interface, entry.interface)]
         if [entry[1:] for entry in entries] != [entry[1:] for entry in wider]:
             found += entries
@@ -296,7 +329,10 @@ def _names_port(rule: ForeignRule, packet: Packet) -> bool:
 
 
 def _is_ban(rule: ForeignRule) -> bool:
-    """Whether it drops some sources, as fail2ban's thousands of rules do, without a port of its own."""
+    """Whether a rule is a ban to ignore, like fail2ban's thousands of rules.
+
+    Such a rule drops certain sources, and either names no port or takes the sources from a named set.
+    """
     sources = [each for each in rule.conditions if each.field is Field.SOURCE and not each.negated]
     if rule.verdict is not Verdict.DROP or not sources:
         return False
@@ -319,7 +355,7 @@ def _spans(rules: Iterable[ForeignRule], field: Field, version: int) -> set[rang
 
 
 def _of_version(condition: Condition, version: int) -> Iterator[range]:
-    """Numbers of up to 32 bits are IPv4 addresses."""
+    """The condition's address ranges of one IP version. Numbers of up to 32 bits are IPv4 addresses."""
     spans = (span for span in condition.values if isinstance(span, range))
     return (span for span in spans if (span.stop <= 1 << 32) == (version == 4))
 
@@ -332,7 +368,7 @@ def _interfaces(rules: Iterable[ForeignRule]) -> list[str]:
 
 
 def _segments(whole: range, spans: Iterable[range]) -> list[range]:
-    """Cut a range at the bounds of others."""
+    """Cut ``whole`` into segments, at each start and end of the ``spans``."""
     bounds = {
         bound for span in spans for bound in (span.start, span.stop) if whole.start < bound < whole.stop
     }

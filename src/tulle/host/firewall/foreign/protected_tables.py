@@ -1,5 +1,5 @@
-"""Reads the tables that only their owner may change, as firewalld 2.2 and later creates them (its setting
-``NftablesTableOwner``).
+"""Reads *protected* nftables tables, which only the process that created them may change. firewalld 2.2 and
+later creates such a table (its setting ``NftablesTableOwner``).
 
 tulle cannot add its rules there. So it checks whether the owner has rules for tulle's interfaces and ports.
 What these rules allow is the administrator's decision.
@@ -47,7 +47,7 @@ class ProtectedTable:
 
 
 def read_all() -> dict[tuple[int, str], ProtectedTable]:
-    """All such tables, by family and name. Blocking. Raises OSError."""
+    """All protected tables, by family and name. Blocking. Raises OSError."""
     with NftSocket() as kernel:
         tables = [(message.family, dict(attributes(message.body))) for message in kernel.dump(GETTABLE)]
         names = [
@@ -66,7 +66,10 @@ def ports_of_chain(family: int, table: str, chain: str) -> list[range] | None:
 
 
 def interfaces_of(family: int, table: str) -> set[str]:
-    """The interfaces that the rules of any table match, except tulle's rules. Blocking. Raises OSError."""
+    """The interfaces that a table's rules match, without tulle's rules. The table need not be protected.
+
+    Blocking. Raises OSError.
+    """
     with NftSocket() as kernel:
         return _interfaces(rule for _, rule in Decoder(kernel, family, table).rules() if not rule.is_ours)
 

@@ -1,13 +1,14 @@
 """Keeps other firewalls' reverse-path (anti-spoofing) rules, such as ``-m rpfilter``, from dropping
 containers' packets.
 
-Such a rule drops a packet unless the host has a route back to its source, and the host has no plain routes to
-containers (``marks``). So tulle inserts an *exemption* before the rule, for container addresses that arrive
-on tulle's own interfaces. This module only computes these rules.
+Such a rule, a *check*, drops a packet unless the host has a route back to its source, and the host has no
+plain routes to containers (``marks``). So tulle inserts an *exemption* before the check, for container
+addresses that arrive on tulle's own interfaces. This module only computes these rules.
 
-Netfilter cannot skip a single rule: an exemption skips the whole rest of the chain. So it must decide as that
-rest would for a packet that passes the check, and it repeats later drops, such as Docker's. If the rest is
-too complex for that, there is no exemption, because explicit rules take precedence.
+Netfilter cannot skip a single rule, so an exemption skips the whole rest of the chain. The exempted packets
+must still get the verdict that the skipped rules would give them. So tulle copies the later drop rules, such
+as Docker's, in front of the exemption. If the skipped rules are too complex to copy, tulle adds no exemption,
+because the administrator's explicit rules take precedence.
 """
 
 from collections.abc import Iterable, Iterator, Sequence
@@ -38,7 +39,7 @@ _LATER_DROP, _EXEMPTION = f"{COMMENT_PREFIX}a later drop", f"{COMMENT_PREFIX}val
 class Source(NamedTuple):
     """A subnet whose packets legitimately arrive on the interface ``link``, and need an exemption.
 
-    ``is_tunnel``: their destination is in the same subnet.
+    ``is_tunnel``: these are tunnel packets inside WireGuard, so their destination is in the same subnet.
     """
 
     link: str
@@ -50,7 +51,7 @@ class Source(NamedTuple):
         return f"ipv{self.subnet.version}"
 
     def packet(self, passes: bool) -> Packet:
-        """Its packets, as if they passed or failed the check."""
+        """A sample packet from this source, whose reverse path is valid if ``passes``."""
         ends = (Field.SOURCE, Field.DESTINATION) if self.is_tunnel else (Field.SOURCE,)
         return {
             Field.FAMILY: self.family,
@@ -72,7 +73,9 @@ def checks(table: ForeignTable, base: BaseChain) -> list[Place]:
 
 
 def using_marks(table: ForeignTable, places: list[Place]) -> Iterator[Place]:
-    """The ``checks`` that look for the route with the packet's mark, if tulle may add rules before them."""
+    """The checks among ``places`` that look up the route with the packet's mark, in chains that tulle may
+    edit.
+    """
     for place in places:
         fields = (condition.field for condition in table.rules(place.chain)[place.position].conditions)
         if Field.REVERSE_PATH_BY_MARK in fields and default_deny.is_editable(place.chain):
@@ -82,7 +85,11 @@ def using_marks(table: ForeignTable, places: list[Place]) -> Iterator[Place]:
 def exemptions(
     table: ForeignTable, places: list[Place], source: Source
 ) -> Iterator[tuple[Place, list[ForeignRule]]]:
-    """For the first of these ``checks`` in each chain that concerns a source: the rules to put before it."""
+    """Yield the place of each check that needs an exemption for a source, with the rules to insert before it.
+
+    ``places`` comes from ``checks``. In each chain, only the first check that may match the source needs an
+    exemption. The list of rules is empty if no exemption is possible.
+    """
     if table.family not in FAMILIES_OF[source.family]:
         return
     first: dict[str, Place] = {}
@@ -96,7 +103,7 @@ def exemptions(
 def without_exemption(
     tables: Iterable[ForeignTable], sources: Sequence[Source], version: int
 ) -> Iterator[str]:
-    """The names of the reverse-path rules that still see these sources' packets of an IP version."""
+    """The names of the checks from which these sources cannot be exempted, for one IP version."""
     for table in tables:
         places = [place for base in table.base_chains for place in checks(table, base)]
         for source in (source for source in sources if source.subnet.version == version):
@@ -106,20 +113,24 @@ def without_exemption(
 
 
 def _results(rule: ForeignRule, source: Source) -> set[bool | None]:
-    """Whether a rule matches with a valid reverse path, and with an invalid one."""
+    """The results of ``rule.matches`` for the source's packets, with a valid and an invalid reverse path."""
     return {rule.matches(source.packet(passes)) for passes in (True, False)}
 
 
 def _stand_ins(table: ForeignTable, check: Place, source: Source) -> list[ForeignRule]:
-    """The rules that replace the rest of a chain, from ``check`` on, for a source; empty if none can.
+    """The rules that replace the rest of a chain, from ``check`` on, for a source; empty if that is
+    impossible.
 
     They are copies of the later drops, and then the exemption. For example, ``CHECK drop; daddr D drop``
-    needs ``iif tulle daddr D drop; iif tulle saddr SUBNET return``. Only drops for a whole destination can be
-    copied. Docker 28.0 and 28.1 keep other interfaces from some ports of an address (`! -i docker0`;
-    ``filterDirectAccess`` in moby's bridge driver): such a drop is copied for all ports.
+    needs ``iif tulle daddr D drop; iif tulle saddr SUBNET return``.
+
+    A drop can be copied only if it applies to all of the source's packets to one destination subnet. There is
+    one exception. Docker 28.0 and 28.1 drop packets from other interfaces to some ports of an address
+    (`! -i docker0`; ``filterDirectAccess`` in moby's bridge driver). Such a drop is copied for all ports.
     """
     rest, packet = table.rules(check.chain)[check.position :], source.packet(passes=True)
-    # If the check decides about all packets of the source, the copies cannot drop any that would pass now.
+    # A copy may drop more than its original. That is harmless only if the check applies to all packets of the
+    # source, because then none of them would pass without tulle's rules either.
     deciding = (rule for rule in rest if rule.verdict is not Verdict.LOG)
     checks_all = any(_results(rule, source) == {True, False} for rule in deciding)
     scope = [Condition(Field.INCOMING, (source.link,))]
@@ -146,7 +157,7 @@ def _stand_ins(table: ForeignTable, check: Place, source: Source) -> list[Foreig
 
 
 def _destination(rule: ForeignRule, version: int) -> Condition | None:
-    """A condition with one subnet that contains all destinations of a rule."""
+    """The rule's condition that its destination is in one subnet; None if it has no such condition."""
     for condition in rule.conditions:
         match condition:
             case Condition(Field.DESTINATION, (range() as span,), False):  # one range, not negated

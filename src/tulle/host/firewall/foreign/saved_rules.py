@@ -1,9 +1,9 @@
-"""Warns about saved firewall files in which iptables 1.8.7 has dropped the condition from the accept rules of
-tulle 0.11 and earlier. Loaded at boot, such a rule accepts everything.
+"""Warns about saved firewall files with a damaged accept rule of tulle, which accepts every packet at boot.
 
-iptables-save 1.8.7 omits native nftables matches of marks
-(https://github.com/kubernetes/kubernetes/issues/112477). The rules' comments end with the mark that they
-should match.
+tulle 0.11 and earlier wrote accept rules that matched a packet mark with a native nftables expression.
+iptables-save 1.8.7 omits such a match (https://github.com/kubernetes/kubernetes/issues/112477), so it saved
+these rules without their condition. The rules' comments end with the mark, so a rule is damaged if it has
+such a comment but matches no mark.
 """
 
 import re
@@ -19,21 +19,22 @@ _COMMENT = re.compile(r"tulle: .* \(0x[0-9a-f]+\)")
 
 
 class SavedRules:
-    """Searches the usual files for such rules, and notices them in the kernel. All methods but ``problems``
-    block.
+    """Searches the usual files for damaged rules, and notices such rules in the kernel.
+
+    All methods but ``problems`` block.
     """
 
     def __init__(self) -> None:
-        self.files: list[Path] = []
-        self._has_unknown_file = False
+        self.files: list[Path] = []  # the files with damaged rules
+        self._has_unknown_file = False  # the kernel had a damaged rule, but none of the usual files has one
 
     def search(self) -> None:
         """Read the usual files."""
         self.files = sorted(file for pattern in _FILES for file in _ETC.glob(pattern) if _is_damaged(file))
 
     def notice(self, tables: Iterable[ForeignTable]) -> None:
-        """Look for such rules in the kernel's tables. They show that a damaged file was loaded, even if it is
-        not one of the usual files. Call this before tulle's rules there are repaired.
+        """Look for damaged rules in the kernel's tables. They show that a damaged file was loaded, even if it
+        is not one of the usual files. Call this before tulle's rules there are repaired.
         """
         rules = (rule for table in tables for chain in table.chains.values() for rule in chain)
         marked = (rule for rule in rules if _COMMENT.fullmatch(rule.comment))

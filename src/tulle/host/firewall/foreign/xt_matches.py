@@ -22,7 +22,8 @@ _INVERTS_PORT, _INVERTS_FLAGS = 2, 4
 _MULTIPORT = struct.Struct("=BB15H15sB")
 _DESTINATION_PORTS = 1
 _CONNTRACK = struct.Struct("=146x3H")  # which fields are compared, which are inverted, and the state bits
-_ONLY_STATE, _STATE_ALIAS = 1, 1 << 13  # "the state is compared"; "it was written as -m state"
+_ONLY_STATE = 1  # among the compared fields, the bit for the connection's state
+_STATE_ALIAS = 1 << 13  # a flag in the same word, which only says that the match was written as `-m state`
 _STATES = {1: "invalid", 2: "established", 4: "related", 8: "new", 256: "untracked"}
 _NAT_STATES = 64 | 128  # SNAT and DNAT, which tulle cannot evaluate
 RATE_MATCHES = "limit", "hashlimit", "connlimit"
@@ -72,13 +73,14 @@ def _counts_connections(recent: bytes) -> bool:
 def tcp_flags(matches_syn: bool, negated: bool) -> Condition:
     """The condition for a test of TCP flags. Only a connection's first packet, the SYN, is ever evaluated.
 
-    ``matches_syn``: the test, before its negation, is true for a SYN. The result says "is a SYN" if the whole
-    test matches a SYN, and "is no SYN" otherwise.
+    So the test is reduced to whether it matches a SYN. ``matches_syn``: it does so before ``negated`` is
+    applied. The result is "is a SYN" if the whole test matches a SYN, and "is not a SYN" otherwise.
     """
     return Condition(Field.TCP_FLAGS, ("syn",), matches_syn == negated)
 
 
 def _ports(bounds: list[int], inverted: int) -> Iterator[Condition]:
+    """The conditions for the ports of `-m tcp` or `-m udp`. A test of the source port is not understood."""
     source, (first, last) = tuple(bounds[:2]), bounds[2:]  # the ranges of source and destination ports
     if source != _ALL_PORTS:
         yield UNKNOWN
