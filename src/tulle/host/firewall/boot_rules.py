@@ -1,7 +1,7 @@
-"""A systemd unit that loads nftables rules at each boot, before Docker starts.
+"""Installs a systemd unit that loads nftables rules at each boot, before Docker starts.
 
-The unit contains its rules and runs only `nft`, so it works while tulle is disabled or uninstalled. All
-functions block, and raise OSError.
+``gwbridge_isolation`` uses it. The unit contains the rules and runs only `nft`, so it works even if tulle is
+disabled or uninstalled. All functions block, and raise OSError.
 """
 
 import shutil
@@ -33,7 +33,10 @@ WantedBy=multi-user.target
 
 
 class BootRules:
-    """The unit ``name``, with the rules for ``subject``. ``root``: the root of the file system."""
+    """One unit file, called ``name``.
+
+    ``subject``: what the rules protect, for the unit's description. ``root``: the root of the file system.
+    """
 
     def __init__(self, name: str, subject: str, root: Path = Path("/")) -> None:
         self._subject, self._systemd_runs = subject, root / "run/systemd/system"
@@ -58,5 +61,6 @@ class BootRules:
 
     def remove(self) -> None:
         for path in (self._link, self._file):
-            if path.is_symlink() or path_exists(path):  # a read-only file system refuses even a missing file
+            # Check first: on a read-only file system, even unlinking a missing file fails.
+            if path.is_symlink() or path_exists(path):
                 path.unlink()

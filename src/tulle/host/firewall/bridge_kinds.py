@@ -1,8 +1,12 @@
-"""Tells what the bridges of this host are for. All functions block, and raise OSError.
+"""Classifies the Linux bridges of this host, because the firewall treats a bridge to the LAN differently from
+a bridge of containers. All functions block, and raise OSError.
 
-An *uplink* connects the host to the underlay; all other bridges are *local*. A bridge with the default route
-is an uplink. With another route to a gateway, which may be a VPN container, it must also have a port that is
-not a veth, and a name that no container engine or hypervisor generates.
+An *uplink* is a bridge that connects the host to the underlay. All other bridges are *local*. A bridge is an
+uplink in either of these cases:
+
+- It has the default route.
+- It has another route via a gateway, a port that is not a veth, and a name that no container engine or
+  hypervisor generates. The route alone is not enough, because its gateway may be a VPN container.
 """
 
 import re
@@ -36,7 +40,7 @@ def local_bridges() -> set[str | IPv4Network | IPv6Network]:
     with Rtnl() as rtnl:
         routes, bridges = all_routes(rtnl), bridge_names(rtnl)
         local = bridges.keys() - uplinks_among(bridges, routes, rtnl)
-    # tulle's own routing tables have default routes to its bridge.
+    # Skip default routes, which tulle's own routing tables have for its bridge.
     subnets = (route.network for route in routes if route.link in local and not route.is_default)
     return {*(bridges[index] for index in local), *subnets}
 
@@ -44,7 +48,8 @@ def local_bridges() -> set[str | IPv4Network | IPv6Network]:
 def machine_bridges(own: str, uplinks: Collection[str]) -> set[str]:
     """The bridges that connect a LAN or VMs: those with a port that is not a veth.
 
-    This omits tulle's ``own``, and a container engine's bridges that are not ``uplinks``.
+    The result omits tulle's ``own`` bridge. It also omits a container engine's bridges, unless they are among
+    the ``uplinks``.
     """
     with Rtnl() as rtnl:
         return {
@@ -57,9 +62,10 @@ def machine_bridges(own: str, uplinks: Collection[str]) -> set[str]:
 
 
 def absent_bridges(names: Iterable[str]) -> set[str]:
-    """The given names that no interface has now, and that an engine or hypervisor would give a bridge.
+    """Of these interface names, return the local bridges that do not exist at the moment.
 
-    Any other absent interface may be an uplink or a VPN that appears later.
+    They are recognized by a name that an engine or hypervisor generates, such as docker0. Any other missing
+    interface may be an uplink or a VPN that appears later.
     """
     return {name for name in names if _has_generated_name(name) and index_of(name) is None}
 
@@ -79,5 +85,7 @@ def _has_generated_name(bridge: str) -> bool:
 
 
 def _has_non_veth_port(rtnl: Rtnl, bridge: int) -> bool:
-    """Engines let users name a bridge, but call its ports veth*."""
+    """Tells a LAN or VMs from containers: an engine's bridge can have any name, but its ports are called
+    veth*.
+    """
     return not all(port.name.startswith("veth") for port in bridge_ports(rtnl, bridge))

@@ -1,16 +1,19 @@
-"""Makes the host the gateway of container networks.
+"""The main table's rules that make the host the default gateway of container networks, which gives them
+egress.
 
-The default gateway of these containers is the DNS server's address, which every host has on its own bridge.
-The IPv6 address of a container contains its IPv4 address, so the same networks have egress over both. Their
-packets get the mark ``ROUTED`` when they arrive, and replies get it from their conntrack entry. So the host
-needs no routes to containers, and no connections to them are possible from outside.
+The containers' default gateway is the DNS server's address, which every host has on its own bridge. A
+container's packet gets the mark ``ROUTED`` when it arrives there, and the reply gets the same mark from its
+conntrack entry. The marks select the routes (``marks``), so the host needs no routes to containers, and other
+machines cannot connect to them. A container's IPv6 address contains its IPv4 address, so the same networks
+have egress over both IP versions.
 
-The host does not forward from one container network to another. For other bridges, with containers or virtual
-machines of other processes, their own rules decide. But the containers on docker_gwbridge belong to container
-networks, so only their published ports are reachable.
+The host does not forward from one container network to another. It does forward to the bridges of other
+software's containers and VMs, where that software's rules decide. docker_gwbridge is an exception: its
+containers belong to tulle networks, so only their published ports are reachable there.
 
-Each rule is (chain, comment, expressions), for tulle's main table. ``marked`` and ``before_routing`` are
-prerouting chains, before and after other firewalls' filters; ``answers`` is an output chain.
+Each rule is (chain, comment, expressions), and ``ruleset`` defines the chains. ``marked`` and
+``before_routing`` are prerouting chains, before and after other firewalls' filters. ``answers`` is an output
+chain.
 """
 
 from collections.abc import Iterable, Sequence
@@ -42,16 +45,20 @@ from tulle.networks.ipv6 import PREFIX, subnet_with_prefix
 EGRESS_SETS, NO_EGRESS_SETS = {"ip": "routed", "ip6": "routed6"}, {"ip": "unrouted", "ip6": "unrouted6"}
 """The nftables sets that store ``Routed.networks`` and ``Routed.without``, also for the next daemon."""
 HOST_SOURCES = IPv4Network("169.254.64.0/18")
-"""The source addresses of hosts' connections to containers. No metadata service of a cloud is among them."""
+"""The source addresses of hosts' own connections to containers (``host_access``). No cloud has its metadata
+service in this range.
+"""
 HOST_SOURCES_6 = IPv6Network((PREFIX[1 << 16], PREFIX.prefixlen + HOST_SOURCES.prefixlen))
 ON_GWBRIDGE = match(meta("priority"), 0x74750000)
-"""Match what containers of tulle networks send on docker_gwbridge: see ``containers.gwbridge_guard``. Unlike
-a mark, a priority is not overwritten by other firewalls."""
+"""Match the packets that tulle's containers send on docker_gwbridge. ``containers.gwbridge_guard`` tags them
+with this priority instead of a mark, because other firewalls overwrite marks.
+"""
 
 
 @dataclass(frozen=True, slots=True)
 class Gateway:
-    """The host as a gateway: ``address`` on ``bridge``, which has the MAC address ``mac``.
+    """The containers' default gateway on this host: ``address`` on ``bridge``, which has the MAC address
+    ``mac``.
 
     ``inside``: the address range of all containers.
     """
@@ -64,15 +71,17 @@ class Gateway:
 
 @dataclass(frozen=True, slots=True)
 class Routed:
-    """The host is the default gateway of ``networks``, except for their subnets in ``without``. Create it
-    with ``of``."""
+    """The container subnets whose default gateway is this host. Create it with ``of``.
+
+    ``networks``: these subnets. ``without``: the parts of ``networks`` that get no egress.
+    """
 
     networks: frozenset[IPv4Network] = frozenset()
     without: frozenset[IPv4Network] = frozenset()
 
     @classmethod
     def of(cls, networks: Iterable[IPv4Network], without: Iterable[IPv4Network]) -> Routed:
-        """For any networks, which may overlap."""
+        """Create the value from subnets that may overlap, by merging them."""
         return cls(frozenset(collapse_addresses(networks)), frozenset(collapse_addresses(without)))
 
     def sets(self) -> dict[str, Iterable[IPv4Network | IPv6Network]]:
@@ -86,6 +95,7 @@ class Routed:
 
 
 NOBODY = Routed()
+"""The host is the default gateway of no network."""
 
 
 def routed_rules(gateway: Gateway | None, routed: Routed, uplinks: Sequence[str]) -> list[Rule]:
@@ -103,17 +113,19 @@ def neighbour_rule(gateway: Gateway) -> Rule:
 
 
 def _marking(gateway: Gateway) -> list[Rule]:
-    """Mark packets to the bridge's own MAC address. All others are bridged, not routed.
+    """Mark containers' packets and their replies ``ROUTED``.
 
-    firewalld drops an IPv6 packet unless the route back to its source, which it looks up with the packet's
-    mark, uses the incoming interface. So containers' neighbour advertisements get ``ROUTED`` before that
-    check, and replies from outside only after it.
+    Only packets to the bridge's own MAC address are marked, because all others are bridged, not routed.
+
+    firewalld drops an IPv6 packet unless the route back to its source uses the incoming interface, and it
+    looks that route up with the packet's mark. To pass this check, containers' neighbour advertisements get
+    ``ROUTED`` before it, but replies from outside only after it.
     """
     arriving = [match(meta("iifname"), gateway.bridge), match(field("ether", "daddr"), gateway.mac)]
     mark_connection, mark_packet = (marks.give(on, marks.ROUTED) for on in (marks.CONNECTION, marks.PACKET))
     rules: list[Rule] = [("marked", "replies", [IS_REPLY, RETURN])]  # for speed: no later rule marks them
-    # After a conntrack flush, a server may send first on a connection of Docker's proxy. The host's TCP stack
-    # resets such a segment unless it has the connection.
+    # After a conntrack flush, a container's segment on an open connection with Docker's proxy looks like a
+    # new connection. Letting it pass is safe: the host's TCP stack resets it if there is no such connection.
     rules.append(("marked", "open connections of this host", [ON_GWBRIDGE, IS_ACK, IS_LOCAL, RETURN]))
     rules.append(("marked", f"only replies on {GWBRIDGE}", [ON_GWBRIDGE, NOT_ESTABLISHED, DROP]))
     for protocol, own in (("ip", gateway.address), ("ip6", RESOLVER_6)):
@@ -136,6 +148,7 @@ def _marking(gateway: Gateway) -> list[Rule]:
 
 
 def _forwarding(gateway: Gateway, uplinks: Sequence[str]) -> list[Rule]:
+    """Drop packets to other container networks, mark those to other local bridges, and masquerade egress."""
     egress = [match(meta("iifname"), gateway.bridge), marks.has(marks.PACKET, marks.ROUTED)]
     to_bridge = match(meta("oifname"), gateway.bridge)
     bridges = [match(meta("oifkind"), "bridge")]

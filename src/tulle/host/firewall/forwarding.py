@@ -1,12 +1,15 @@
 """Turns on IP forwarding for containers, without making the host a router between its other networks.
 
-The global setting of IPv4 stays as it is, because Docker sets its forward policy to drop only if it turns
-that setting on itself. If it is on already, versions before 28 leave the unpublished ports of containers open
-(``setupIPForwarding`` in moby 27's bridge driver).
+tulle never changes the global setting ``net.ipv4.ip_forward``, because Docker sets its forward policy to drop
+only if it turns that setting on itself. If the setting is already on, Docker before 28 leaves containers'
+unpublished ports open (``setupIPForwarding`` in moby 27's bridge driver).
 
-So tulle turns forwarding on for each interface instead. While the global setting is off, the host must not
-become a router: an nftables table drops packets between the links that did not forward before. The table is
-also the record of these links.
+``Forwarding`` turns forwarding on for each interface instead. That alone would also let the host route
+between, say, two LANs. So the nftables table ``tulle-no-router`` drops packets between the interfaces that
+did not forward before. The table's set of these interfaces also tells ``turn_off`` what to undo. Once another
+process turns the global setting on, ``NoRouter`` removes the table.
+
+A "link" here is a network interface.
 """
 
 import asyncio
@@ -35,8 +38,9 @@ _INTERNET_ADDRESS = IPv4Address("192.0.2.1")  # any outside address, to find the
 
 @dataclass(frozen=True, slots=True)
 class Forwarding:
-    """The sysctls with which this host forwards packets between tulle's ``bridge``, or its ``link`` if set,
-    and all other interfaces. A ``KernelObject``.
+    """The sysctls that let this host forward between one of tulle's interfaces and all other interfaces.
+
+    That interface is ``link``, or tulle's ``bridge`` if ``link`` is empty. This is a ``KernelObject``.
     """
 
     bridge: str
@@ -55,7 +59,8 @@ class Forwarding:
         links, lacks_ipv6 = self._needed(rtnl), sysctl.read(ipv6_forwarding.SETTING) == "0"
         if not is_router():  # otherwise another process owns the settings of the other links
             links = [link for link in os.listdir("/proc/sys/net/ipv4/conf") if link != "all"]
-            others = list(filter(self._is_foreign, links))  # the table blocks them before they forward
+            # Block forwarding between the host's other links first, and only then turn their sysctls on.
+            others = list(filter(self._is_foreign, links))
             _add_to_table(4, [link for link in others if sysctl.read(_sysctl_of(link)) == "0"])
             _add_to_table(6, others if lacks_ipv6 else ())
         sysctl.write({setting: "1" for setting in map(_sysctl_of, links) if sysctl.read(setting) == "0"})
@@ -63,7 +68,7 @@ class Forwarding:
             ipv6_forwarding.turn_on()
 
     def _needed(self, rtnl: Rtnl) -> list[str]:
-        """Our link, and the link of the default route."""
+        """The links that must forward: tulle's own, and the link of the default route."""
         route = rtnl.get(netlink.find_route(_INTERNET_ADDRESS))
         uplink = interfaces.name_of(route.link) if route is not None else None
         return list(dict.fromkeys(filter(None, (self.link or self.bridge, uplink))))
@@ -74,8 +79,9 @@ class Forwarding:
 
 
 class NoRouter:
-    """Keeps the tables that stop forwarding between the host's other interfaces, until another process makes
-    this host a router. It is a ``reconciler.Part``.
+    """Restores the tables that stop forwarding between the host's other interfaces. A ``reconciler.Part``.
+
+    It removes the tables once another process makes this host a router.
     """
 
     def __init__(self, own_tables: OwnTables) -> None:
@@ -98,14 +104,18 @@ class NoRouter:
         if is_router():
             table.remove()
             known.clear()
-        elif added := _links_in_table(version) - known:  # by ``Forwarding``, possibly in a previous daemon
+        elif added := _links_in_table(version) - known:
+            # ``Forwarding`` has added these links, possibly in a previous daemon. Expect them from now on.
             known |= added
-            table.expect(_commands(version, known))  # the table should have these links now
+            table.expect(_commands(version, known))
         return table.difference()
 
 
 def turn_off() -> None:
-    """Undo ``Forwarding``, unless others forward by now. Blocking. Raises OSError and UserError."""
+    """Undo ``Forwarding``, but leave the sysctls on if other software needs them by now.
+
+    Blocking. Raises OSError and UserError.
+    """
     for version, table in NO_ROUTER.items():
         if links := _links_in_table(version):
             settings = map(_sysctl_of, [*links, "default"]) if version == 4 else [ipv6_forwarding.SETTING]
@@ -117,7 +127,10 @@ def turn_off() -> None:
 
 
 def _has_ipv6_bridge() -> bool:
-    """Container engines may rely on forwarding that was on already, without writing the setting."""
+    """Whether a local bridge has an IPv6 subnet.
+
+    Its container engine may rely on the IPv6 forwarding that tulle turned on, without writing the sysctl.
+    """
     subnets = (subnet for subnet in local_bridges() if isinstance(subnet, IPv6Network))
     return any(not (subnet.is_link_local or subnet.is_multicast) for subnet in subnets)
 
@@ -143,7 +156,11 @@ def _add_to_table(
 
 
 def _commands(version: int, links: Collection[str]) -> list[nft.Command]:
-    """Frames within a bridge can pass the table, too, with that bridge as both links."""
+    """The commands for a table that drops packets between any two different ``links``.
+
+    A link is not blocked from itself: with ``br_netfilter``, frames within a bridge pass the table too, with
+    that bridge as both the input and the output link.
+    """
     chain, out, rules = nft.Chain("forward", "forward"), meta("oifname"), []
     for link in sorted(links):
         between = [match(meta("iifname"), link), match(out, link, "!="), match(out, f"@{_LINKS}"), DROP]

@@ -1,16 +1,18 @@
-"""Keeps the containers on ``docker_gwbridge`` apart, in place of Docker's ``enable_icc=false``.
+"""Keeps the containers on ``docker_gwbridge`` from reaching each other, in place of Docker's option
+``enable_icc=false``.
 
-For that option, Docker turns ``br_netfilter`` on for the whole host (``setupIPv4BridgeNetFiltering`` in moby
-28's bridge driver). Its forward policy then cuts off bridged VMs, and its rules slow all bridges. So tulle
-creates the bridge without the option. But a later swarm connects the containers of all its overlays to the
-same bridge, and relies on the option to separate them.
+tulle creates the bridge without that option, because the option makes Docker turn ``br_netfilter`` on for the
+whole host (``setupIPv4BridgeNetFiltering`` in moby 28's bridge driver). Docker's forward policy then cuts off
+bridged VMs, and its rules slow all bridges. But if the host later joins a swarm, Docker connects the
+containers of all overlay networks to this same bridge, and relies on the option to separate them. The rules
+here do that instead.
 
-tulle's rules specify no veth, so they also apply to containers that start while no daemon runs. They stay
-as long as the bridge. At boot, Docker starts containers before its API responds, so the subnet is stored.
+The rules name no veth, so they also apply to containers that start while no daemon runs. The bridge's subnet
+is stored, because at boot Docker starts containers before its API could report the subnet.
 
-The bridge cannot get Docker's option later: a network's options never change, and a swarm's ingress sandbox
-uses the bridge from the moment that the engine joins. So the bridge can outlast tulle, and a systemd unit
-loads the rules at each boot (``BOOT_RULES``).
+The rules must stay as long as the bridge, even if tulle is uninstalled, because the bridge cannot get
+Docker's option later: a network's options never change, and a swarm's ingress sandbox uses the bridge from
+the moment that the engine joins. So a systemd unit loads the rules at each boot (``BOOT_RULES``).
 """
 
 import asyncio
@@ -39,7 +41,7 @@ from tulle.host.state.store import Record
 from tulle.networks.docker_subnets import GWBRIDGE
 from tulle.problems import Code
 
-KIND = "docker-gwbridge"
+KIND = "docker-gwbridge"  # the kind of the stored record with the subnet, and the key for ``failures``
 _BRIDGED, _ROUTED = tables.GWBRIDGE["bridge"], tables.GWBRIDGE["ip"]
 _FORWARD = nft.Chain("forward", "forward", "filter", -5)
 _POSTROUTING = nft.Chain("postrouting", "postrouting", "nat", 200)
@@ -48,7 +50,10 @@ BOOT_RULES = BootRules("tulle-gwbridge.service", f"the Docker network {GWBRIDGE}
 
 
 class GwbridgeIsolation:
-    """Owns one table for bridged frames, and one for routed packets. It is a ``reconciler.Part``."""
+    """Owns one table for bridged frames, and one for routed packets. It is a ``reconciler.Part``.
+
+    ``records``: the daemon's stored records, which may have the subnet. ``keep`` stores a new subnet.
+    """
 
     def __init__(self, records: Iterable[Record] = (), keep: Callable[[Save], None] = lambda _: None) -> None:
         self._tables = OwnTables()  # not the daemon's, because these tables outlast it
@@ -57,7 +62,7 @@ class GwbridgeIsolation:
         self._keep, self._lock = keep, asyncio.Lock()
 
     async def set(self, subnet: IPv4Network | None) -> None:
-        """Isolate the bridge, which has this subnet; for None, remove the rules. Raises OSError."""
+        """Write the rules for the bridge's subnet, or remove them if it is None. Raises OSError."""
         if subnet != self._subnet:
             self._keep(Save(KIND, "subnet", str(subnet).encode() if subnet else None))
         self._subnet = subnet
@@ -82,6 +87,7 @@ class GwbridgeIsolation:
 
 
 def _load_at_boot(commands: list[nft.Command]) -> None:
+    """Install the systemd unit with these commands, or remove it if there are none."""
     try:
         if commands:
             BOOT_RULES.install(commands)
@@ -101,8 +107,10 @@ def is_supported() -> bool:
 
 
 def removal_warning() -> str:
-    """What a user must know who stops tulle while the bridge stays without ``BOOT_RULES``; otherwise empty.
-    Blocking."""
+    """The warning for a user who stops tulle, if the bridge would lack the rules after the next boot.
+
+    Returns "" if there is no need for one. Blocking.
+    """
     if index_of(GWBRIDGE) is None or not _ROUTED.exists() or BOOT_RULES.is_installed:
         return ""
     return (
@@ -114,8 +122,9 @@ def removal_warning() -> str:
 def _bridged_table(subnet: IPv4Network) -> list[nft.Command]:
     selectors = [[_ON_BRIDGE]]
     if not nft.supports(_ON_BRIDGE, "bridge"):  # the kernel lacks nft_meta_bridge
-        # Only towards Docker's veths: a packet for the gateway's address also crosses tulle's own bridge.
-        # The addresses come first, because the frames of all bridges pass these rules.
+        # Recognize the bridge by its subnet instead. Match only frames towards Docker's veths, because a
+        # packet for the subnet's gateway address also crosses tulle's own bridge. For speed, the addresses
+        # are compared first: the frames of all bridges pass these rules.
         is_ipv4, to_docker = match(meta("protocol"), "ip"), match(meta("oifname"), "veth*")
         selectors = [
             [is_ipv4, match(field("ip", end), prefix(subnet)), to_docker] for end in ("saddr", "daddr")

@@ -1,29 +1,32 @@
-"""Routes the connections that processes of this host open to containers to the bridge.
+"""Lets this host's own processes connect to containers, and some containers connect to their host.
 
-A route to the range of the containers would change more: the host could not reach other machines in that
-range any more, would answer their connections on the bridge, and would choose another source for its replies
-to containers. So the firewall marks new connections to exactly those addresses that containers have.
+A plain route to the containers' address range would have side effects. The host could no longer reach other
+machines in that range, would reply to their connections on the bridge, and would choose another source
+address for its replies to containers. So the firewall instead marks new connections to exactly the addresses
+that containers have. ``host_access_rules`` builds the chains and sets named below, and ``HostAccessTable``
+keeps the sets up to date.
 
 From the host to a container:
 
 1. The chain ``chosen`` gives a connection the mark ``OF_HOST`` if its destination is in the set
-   ``containers``. ``host_access_rules`` has the rules and the sets.
-2. ``sent`` gives each of its packets the mark ``ROUTED``, so the kernel routes it again, to the bridge.
-3. ``source`` SNATs it. For TCP, the source is a link-local address that differs between hosts: two hosts that
-   choose the same source port would otherwise end each other's connections. For other protocols, it is the
-   containers' default gateway, the only address outside their subnet to which all of them have a route.
-4. Replies return like the replies to any external client (``host/bpf/gateway.h``). ``marked`` marks them
-   ``ROUTED``, so that reverse-path filters find the route back to the container.
+   ``containers``.
+2. The chain ``sent`` gives each of its packets the mark ``ROUTED``, so the kernel reroutes it to the bridge.
+3. The chain ``source`` applies SNAT. For TCP, the new source is a link-local address that differs between
+   hosts, because two hosts that choose the same source port would otherwise break each other's connections.
+   For other protocols, it is the containers' default gateway, the only address outside their subnet to which
+   all containers have a route.
+4. Replies return like the replies to any external client (``host/bpf/gateway.h``). The chain ``marked`` gives
+   them ``ROUTED``, so that reverse-path filters find the route back to the container.
 
 The firewall only sees packets that have some route, and a host may have no default route. So container
-addresses get a *route of last resort*, in a table that is consulted after all others.
+addresses get a *route of last resort*, in a routing table that is consulted after all others.
 
-From a container to the host: applications look for their host at their default gateway. If a container is in
-the set ``admitted``, ``marked`` marks its connections to that address ``ROUTED``, and ``input`` then
-lets them reach the host's services. Other containers get only DNS and ping there.
+From a container to the host: applications expect their host at their default gateway. If a container is in
+the set ``admitted``, the chain ``marked`` gives its connections to that address ``ROUTED``, and ``input``
+then lets them reach the host's services. Other containers get only DNS and ping there.
 
-The set ``machines`` remembers the machines in that range that have replied to this host, so that ``status``
-can report a container that takes the address of such a machine.
+The set ``machines`` remembers other machines in the containers' range that have replied to this host, so that
+`status` can report a container that takes the address of such a machine.
 """
 
 import asyncio
@@ -50,7 +53,10 @@ _LAST_RESORT = RoutingRules((Rule(_ROUTING_TABLE, incoming="lo"),), 32768, first
 
 
 class HostAccessTable:
-    """A ``reconciler.Part``. Its table works while no daemon runs."""
+    """Owns the table ``tulle-host``, which works while no daemon runs. A ``reconciler.Part``.
+
+    IPv4 addresses are passed as integers. Each container's IPv6 address is derived from its IPv4 address.
+    """
 
     def __init__(self, firewall: Firewall, gateway: Gateway) -> None:
         self._firewall, self._gateway = firewall, gateway
@@ -59,6 +65,7 @@ class HostAccessTable:
         self.addresses: set[int] = set()
         """The IPv4 addresses of the containers that this host reaches."""
         self.admitted = {int(IPv4Address(address)) for address in firewall.admitted}
+        """The containers that may reach this host's services: see ``admit``."""
 
     async def start(self) -> None:
         """Load the table, with the addresses that a previous daemon left. Raises OSError."""
@@ -66,12 +73,12 @@ class HostAccessTable:
         await self._load()
 
     async def shadowed_machines(self) -> list[IPv4Address]:
-        """Addresses at which this host reached a machine lately, and now a container. Raises OSError."""
+        """The container addresses from which another machine has recently replied. Raises OSError."""
         machines = await asyncio.to_thread(_members, MAIN, MACHINES) if self.addresses else set()
         return sorted(map(IPv4Address, machines & self.addresses))
 
     async def change(self, reached: Set[int], gone: Set[int]) -> None:
-        """Add and remove reachable container addresses. Raises OSError."""
+        """Add the container addresses in ``reached``, and remove those in ``gone``. Raises OSError."""
         async with self._lock:
             added, removed = reached - self.addresses, gone & self.addresses
             self.addresses |= added
@@ -94,7 +101,7 @@ class HostAccessTable:
         await asyncio.to_thread(set_routes, bridge_index(self._gateway.bridge), _ROUTING_TABLE, wanted)
 
     async def change_routes(self, added: Iterable[int], removed: Iterable[int]) -> None:
-        """Like ``route``, but other routes stay."""
+        """Add and remove some routes of last resort, and keep all others."""
         changes = set(map(IPv4Address, added)), set(map(IPv4Address, removed))
         await asyncio.to_thread(change_routes, bridge_index(self._gateway.bridge), _ROUTING_TABLE, *changes)
 
@@ -107,7 +114,7 @@ class HostAccessTable:
         self._table.write(host_access_rules.table(self._gateway, port, _with_ipv6(self.addresses)))
 
     def describe(self) -> list[KernelObject]:
-        """What this host needs besides the table."""
+        """For the reconciler: the route of last resort for the whole range, and its `ip rule`."""
         bridge, inside = self._gateway.bridge, self._gateway.inside
         return [Route(bridge, inside, _ROUTING_TABLE), _LAST_RESORT] if inside is not None else []
 
@@ -116,7 +123,7 @@ class HostAccessTable:
 
 
 def remove_routing_rule() -> None:
-    """Blocking. Raises OSError."""
+    """Remove the `ip rule` for the routes of last resort. Blocking. Raises OSError."""
     with Rtnl() as rtnl:
         _LAST_RESORT.remove(rtnl)
 

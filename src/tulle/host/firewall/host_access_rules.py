@@ -1,11 +1,13 @@
-"""The nftables rules of ``host_access``.
+"""Builds the nftables rules for connections between this host and containers. ``host_access`` explains the
+steps.
 
-The table ``tulle-host`` has the addresses of all containers, and only NAT chains, which see nothing but the
-first packet of a connection. The rules for every packet are in the main table, because each base chain slows
-all of the host's traffic.
+The rules are in two tables, because each base chain slows all of the host's traffic. ``table`` builds
+``tulle-host``, which has the addresses of all containers and only NAT chains. These see only the first packet
+of a connection. ``rules`` returns the rules that every packet must pass, for existing chains of the main
+table.
 
-``gateway.inside`` is the containers' range. ``gateway.address`` and ``RESOLVER_6`` are their default gateway,
-which is also the DNS server's address.
+``gateway.inside`` is the containers' address range. ``gateway.address`` and ``RESOLVER_6`` are their default
+gateway, which is also the DNS server's address.
 """
 
 import zlib
@@ -57,7 +59,10 @@ _SET_OF_HOST, _SET_ROUTED = (
 
 
 def table(gateway: Gateway, port: int, addresses: Sequence[IPv4Address | IPv6Address]) -> list[nft.Command]:
-    """The commands that replace ``tulle-host``. Connections to the mesh ``port`` are for other hosts."""
+    """The commands that replace ``tulle-host``. ``addresses``: the containers that this host reaches.
+
+    Connections to the mesh ``port`` and the VXLAN port after it are for other hosts, and are left alone.
+    """
     host_number = zlib.crc32(gateway.mac.encode()) % HOST_SOURCES.num_addresses
     tunnels = [match(field("th", "dport"), {"range": [port, port + 1]}), TCP_UDP]
     rules: list[nft.Rule] = [
@@ -71,6 +76,7 @@ def table(gateway: Gateway, port: int, addresses: Sequence[IPv4Address | IPv6Add
         to_container = match(field(protocol, "daddr"), f"@{CONTAINERS[sources.version]}")
         is_unrouted = match(meta("oifname"), gateway.bridge, "!=")
         rules.append(("chosen", "to containers", [to_container, is_unrouted, _SET_OF_HOST]))
+        # TCP gets this host's own link-local source. Other protocols get the address that all hosts share.
         for source, only in ((sources[host_number], [match(meta("l4proto"), "tcp")]), (shared, [])):
             replaced = {"snat": {"family": protocol, "addr": str(source)}}
             rules.append(("source", "the address of this host", [to_container, *only, replaced]))
@@ -82,7 +88,11 @@ def table(gateway: Gateway, port: int, addresses: Sequence[IPv4Address | IPv6Add
 
 
 def sets(admitted: Iterable[str], machines: Sequence[Expression]) -> list[nft.Set]:
-    """The sets that ``rules`` need. ``machines``: see ``nft.expiring_address``."""
+    """The sets that ``rules`` needs.
+
+    ``admitted``: the containers that may reach the host's services. ``machines``: the set's current elements,
+    each with its remaining timeout (``nft.expiring_address``).
+    """
     return [
         nft.Set(ADMITTED, "ipv4_addr", sorted(admitted)),
         nft.Set(MACHINES, "ipv4_addr", machines, _MACHINE_OPTIONS),
@@ -90,7 +100,10 @@ def sets(admitted: Iterable[str], machines: Sequence[Expression]) -> list[nft.Se
 
 
 def rules(gateway: Gateway, dns_ports: Sequence[int], can_rewrite: bool) -> Iterator[nft.Rule]:
-    """The rules for the main table. They must be the first in their chains."""
+    """The rules for the main table. They must be the first in their chains.
+
+    ``dns_ports``: the DNS server's ports. ``can_rewrite``: the kernel lets nftables change packet headers.
+    """
     # If another firewall has overwritten a connection's mark, the SNAT address still identifies it.
     yield "sent", "lost marks", [HAS_SNAT, _NOT_OF_HOST, jump("lost_host_marks")]
     for protocol, sources, shared in (
@@ -103,7 +116,8 @@ def rules(gateway: Gateway, dns_ports: Sequence[int], can_rewrite: bool) -> Iter
         yield "lost_host_marks", f"other protocols over {protocol}", [*from_gateway, _SET_OF_HOST]
     yield "sent", "connections to containers", [*marks.SENT_BY_HOST, _SET_ROUTED]
     # A neighbour solicitation has the source of the waiting packet (``ndisc_solicit`` in Linux 6.12). Every
-    # host has ``RESOLVER_6``, so a remote container would send the advertisement to its own host.
+    # host has ``RESOLVER_6``, so a remote container would send the advertisement to its own host. Use the
+    # bridge's link-local address as the source instead.
     sender, to_bridge = field("ip6", "saddr"), match(meta("oifname"), gateway.bridge)
     solicits = [
         to_bridge,
@@ -130,13 +144,20 @@ def rules(gateway: Gateway, dns_ports: Sequence[int], can_rewrite: bool) -> Iter
 
 
 def from_range(container_range: IPv4Network) -> Expression:
-    """Match the source of IPv4 packets. For speed, the IP version is not tested, so IPv6 may match too."""
+    """Match packets with an IPv4 source in the containers' range.
+
+    For speed, the IP version is not tested, so an IPv6 packet may match by accident.
+    """
     source = bits(network_header(_IPV4_SOURCE, 32), int(container_range.netmask))
     return match(source, int(container_range.network_address))
 
 
 def _machine_rules(bridge: str, container_range: IPv4Network) -> Iterator[nft.Rule]:
-    """Only replies count: other packets with such a source can be forged, or come from routed containers."""
+    """Record other machines with an address in the containers' range, in the set ``MACHINES``.
+
+    Only replies to this host are evidence. Other packets with such a source can be forged, or come from
+    routed containers.
+    """
     reply = [
         from_range(container_range),
         match(meta("nfproto"), "ipv4"),

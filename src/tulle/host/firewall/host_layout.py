@@ -1,4 +1,4 @@
-"""The host's bridges and routes, as far as tulle's main table depends on them."""
+"""Reads the facts about the host's bridges and routes that tulle's main table depends on."""
 
 import asyncio
 from collections.abc import Sequence
@@ -12,13 +12,16 @@ from tulle.host.netlink.route_conflicts import host_routes
 
 
 class HostLayout:
-    """Reads the fields of ``Wanted`` that have the names of its methods. These raise OSError."""
+    """Finds the host's uplinks, machine bridges and subnets for ``Firewall``, and notices changes of routes.
+
+    Each coroutine computes the field of ``ruleset.Wanted`` with the same name, and raises OSError.
+    """
 
     def __init__(self, config: FirewallConfig) -> None:
         self._config = config
         self._notifications: Notifications | None = None
         self.routes_changed = False
-        """A route has changed, and with it maybe the uplinks or subnets. The reader resets this."""
+        """A route has changed, so the uplinks or subnets may be outdated. ``Firewall`` resets this flag."""
 
     def watch(self) -> None:
         self._notifications = Notifications(ROUTING, (ROUTES, IPV6_ROUTES), self._notified, self._lost)
@@ -28,17 +31,21 @@ class HostLayout:
             self._notifications.close()
 
     async def uplinks(self, wanted: Wanted) -> Sequence[str]:
-        """The bridges that connect to the underlay; none if nothing is routed. It also copies the routes to
-        other bridges, which DNS over TCP needs in any case."""
+        """The bridges that connect to the underlay; empty unless the host is a default gateway or exposed.
+
+        As a side effect, this always copies the routes to other bridges (``other_bridges``), because DNS over
+        TCP needs them on any host.
+        """
         uplinks = await asyncio.to_thread(route_to_other_bridges, self._config.bridge)
         return uplinks if wanted.routed.networks or wanted.exposed else ()
 
     async def machine_bridges(self, uplinks: Sequence[str]) -> Sequence[str]:
+        """The bridges that connect a LAN or VMs instead of containers."""
         found = await asyncio.to_thread(bridge_kinds.machine_bridges, self._config.bridge, uplinks)
         return tuple(sorted(found))
 
     async def host_subnets(self, wanted: Wanted) -> Sequence[IPv4Network]:
-        """See ``after_dnat.HOST_SUBNETS``."""
+        """The subnets on the host's other interfaces that overlap a container network."""
         networks, own = wanted.routed.networks, (self._config.bridge, self._config.wireguard)
 
         def read() -> Sequence[IPv4Network]:
@@ -52,4 +59,5 @@ class HostLayout:
         self.routes_changed = self.routes_changed or concerns_bridges(data)
 
     def _lost(self) -> None:
+        """Notifications were lost, so any route may have changed."""
         self.routes_changed = True

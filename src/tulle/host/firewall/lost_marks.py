@@ -1,9 +1,10 @@
-"""Gives forwarded packets their mark again, after the mangle table has changed it.
+"""The main table's rules that restore tulle's mark on forwarded packets, after another firewall's mangle
+table has overwritten it.
 
 Shorewall clears the lowest byte of each mark there (``FORWARD_CLEAR_MARK`` in Shorewall 5.2's ``setup_tc``),
-and rules for traffic shaping replace whole marks. The forward chains of tulle and its accept rules in other
-firewalls come later, and decide by the mark. These rules derive it from the connection, as
-``default_gateway`` and ``after_dnat`` do before routing.
+and rules for traffic shaping replace whole marks. tulle's forward chain and its accept rules in other
+firewalls run later, and decide by the mark. So these rules derive the mark from the packet's connection
+again, as ``default_gateway`` and ``after_dnat`` did before routing.
 
 Two marks are restored: ``ROUTED`` for the egress traffic of containers and its replies, and ``PUBLISHED`` for
 packets that the host forwards to a container's port.
@@ -27,7 +28,10 @@ _CHAIN = "lost_marks"
 
 
 def rules(bridge: str) -> list[Rule]:
-    """The first rules of the chain "forward". In the chain that they call, the last match decides."""
+    """The first rules of the chain "forward", and the chain "lost_marks" to which they jump.
+
+    No rule in "lost_marks" has a verdict, so the last one that matches sets the mark.
+    """
     is_lost = [marks.has(marks.PACKET, mark, "!=") for mark in (marks.ROUTED, marks.PUBLISHED)]
     from_bridge, to_bridge = (match(meta(key), bridge) for key in ("iifname", "oifname"))
     is_egress, is_published = (marks.has(marks.CONNECTION, mark) for mark in (marks.ROUTED, marks.PUBLISHED))

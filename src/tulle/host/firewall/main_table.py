@@ -1,4 +1,8 @@
-"""The desired contents of tulle's main nftables table, which are written to the kernel and read back."""
+"""Holds the inputs of tulle's main nftables table, ``inet tulle``, and writes the table to the kernel.
+
+``ruleset`` turns the inputs into rules. At the start, some inputs are read back from the previous daemon's
+table, so that a restart interrupts no traffic.
+"""
 
 import asyncio
 from collections.abc import Mapping
@@ -17,7 +21,7 @@ from tulle.host.nftables.nfnetlink import key_of
 
 
 class AddressSet(msgspec.Struct):
-    """IP addresses in the table. They can change while its rules stay loaded."""
+    """A set of IP addresses in the main table. It can be updated without replacing the table's rules."""
 
     names: Mapping[int, str]  # of the nftables sets, by IP version
     addresses: frozenset[str] = frozenset()
@@ -29,19 +33,25 @@ class AddressSet(msgspec.Struct):
 
 
 class MainTable:
-    """All methods raise OSError. ``Firewall`` orders the calls."""
+    """The desired state of the main table. ``Firewall`` changes it, and serializes all calls.
+
+    All methods raise OSError.
+    """
 
     def __init__(self, config: FirewallConfig, own_tables: OwnTables) -> None:
         self.config = config
         self.in_kernel = own_tables.own(tables.MAIN)
-        self.wanted = Wanted()
-        self.peers = AddressSet(PEERS)  # from which tunnelled packets are accepted
+        self.wanted = Wanted()  # the inputs of the rules
+        self.peers = AddressSet(PEERS)  # hosts from which tunnelled packets are accepted
         self.attached = AddressSet(ATTACHED)  # containers that reach only DNS and ping on this host
         self.admitted = AddressSet({4: ADMITTED})  # containers that reach this host at their default gateway
 
     async def take_over(self) -> bool:
-        """Keep the addresses, networks and DNS ports in a previous daemon's table, and find out which
-        expressions the kernel has. Returns whether it can count packets."""
+        """Adopt the addresses, networks and DNS ports in a previous daemon's table, and probe which optional
+        nftables expressions the kernel has.
+
+        Returns whether the kernel has named counters, which the firewall check needs.
+        """
         routed = await asyncio.to_thread(self._read_sets)
         # Concurrently, because each trial waits about 12 ms for an RCU grace period.
         can_reject, can_clamp, can_rewrite, can_find_sockets, can_count = await asyncio.gather(
@@ -63,6 +73,7 @@ class MainTable:
         return can_count
 
     def _read_sets(self) -> Routed:
+        """Fill the address sets from the kernel, and return the networks whose gateway the host was."""
         for each in (self.peers, self.attached, self.admitted):
             each.read()
         networks, without_egress = (

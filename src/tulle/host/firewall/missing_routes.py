@@ -1,14 +1,16 @@
-"""Tells containers immediately that their host has no route to an address.
+"""The main table's rules that refuse a container's connection immediately if the host has no route for it.
 
-A host can have IPv4 or IPv6 alone, and containers have a default route for both. Applications then try the
-next address of a name as soon as they get an error. The kernel's own error does not arrive: it would need a
-route to the container, it is rate-limited, and a TCP socket ignores it in the first moment (``ip_error`` and
-``tcp_v4_err`` in Linux 6.12's net/ipv4). So connections are reset.
+A host can have only IPv4 or only IPv6, but containers have a default route for both. An application tries the
+next address of a DNS name as soon as it gets an error. The kernel's own ICMP error does not help: it would
+need a route to the container, it is rate-limited, and a TCP socket ignores it in the first moment
+(``ip_error`` and ``tcp_v4_err`` in Linux 6.12's net/ipv4). So these rules cause a TCP reset.
 
 A reset needs a route to the container too, and only packets from the host's address on the bridge (the
-containers' default gateway) have one. So the packet is DNATed to that address, and refused there. It leaves
-no conntrack entry that could outlast the missing route. An ingress chain would need no route, but names the
-bridge, and then a saved ruleset does not load at boot.
+containers' default gateway) have one. So the container's packet is DNATed to that address, and refused there.
+This leaves no conntrack entry that could outlast the missing route.
+
+Rejecting in an ingress chain would need no route. But such a chain names the bridge, so a saved ruleset would
+fail to load at boot, when the bridge does not exist yet.
 """
 
 from tulle.host.firewall import marks
@@ -18,8 +20,9 @@ from tulle.host.nftables.expressions import ACCEPT, HAS_SYN, field, match, meta,
 from tulle.host.nftables.nft import Rule
 
 _CLOSED_PORT = 0
-"""No process can listen on it, so TCP itself sends the reset. With ``br_netfilter``, the reset of a reject
-rule would skip the reverse translation."""
+"""The target of the DNAT. No process can listen on this port, so TCP itself sends the reset. A reject rule
+would not do: with ``br_netfilter``, the DNAT would not be undone for its reset.
+"""
 
 
 def rules(gateway: Gateway, can_reject: bool) -> list[Rule]:

@@ -1,10 +1,12 @@
-"""Keeps the host's local bridges (``bridge_kinds``), with the containers or VMs of other software, reachable
-for tulle's containers.
+"""Keeps the host's other local bridges, such as docker0 or virbr0, reachable for tulle's containers.
 
-Published ports forward containers' connections to these bridges. VPN clients and cloud images add routing
-rules for the addresses of containers, which would send these packets out of the host. So the routes to the
-other bridges are copied to a table that comes first (``marks.rules``). The kernel also uses it to check the
-sources of replies.
+A container's connection is forwarded to such a bridge if it goes to a port that other software publishes on
+this host. But VPN software and cloud images add routing rules that match containers' addresses, and would
+send these packets out of the host. So this module copies the routes to the other bridges into the routing
+table ``OTHER_BRIDGES``, which is consulted before those rules (``marks.rules``). The kernel also uses that
+table to check the source addresses of the replies.
+
+``bridge_kinds`` decides which bridges are local, and which are uplinks.
 """
 
 from ipaddress import IPv4Network, IPv6Network
@@ -48,7 +50,10 @@ def route_to_other_bridges(own: str) -> tuple[str, ...]:
 
 
 def concerns_bridges(notification: bytes) -> bool:
-    """Whether a changed route matters to ``route_to_other_bridges``. The routes of each new veth do not."""
+    """Whether a netlink notification about routes matters to ``route_to_other_bridges``.
+
+    The link-local route that each new veth gets does not matter.
+    """
     for route in (Route.decode(Response(*message)) for message in messages(notification)):
         is_copied = route.table in (netlink.MAIN_TABLE, OTHER_BRIDGES)
         if route.gateway or (is_copied and route.destination != "fe80::"):

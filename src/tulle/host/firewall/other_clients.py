@@ -1,7 +1,9 @@
-"""Guards tulle's ports against clients that do not arrive on its bridge.
+"""The main table's rules that guard the DNS server, the HTTP API and the VXLAN port against clients that do
+not arrive on tulle's bridge.
 
-These are containers on the bridges of Docker and Podman, and machines on the LAN. Each rule first selects one
-of tulle's ports, so that one rule at the start of the chain can still accept all other packets.
+These clients are containers on the bridges of Docker and Podman, and machines on the LAN. For speed, each
+rule in a base chain first matches one of tulle's ports, so that all other packets can skip the chain
+(``early_exit``).
 """
 
 from collections.abc import Iterator, Mapping, Sequence
@@ -31,13 +33,15 @@ from tulle.host.nftables.nft import Rule
 
 _DNS_CLIENTS = "dns_clients"
 _IS_VXLAN = match(transport(64, 32), 0x08000000)
-"""Match the header's first word (RFC 7348). Neither the kernel nor the fast path accepts any other value."""
+"""Match VXLAN by its header's first word (RFC 7348). The kernel and the fast path accept no other value."""
 
 
 def dns_rules(resolver: IPv4Address, ports: Sequence[int], machine_bridges: Sequence[str]) -> Iterator[Rule]:
-    """Serve only this host and its containers. Linux accepts packets for any local address on any interface.
+    """Let only this host and its containers reach the DNS server.
 
-    The rule for VPN clients must come first. ``machine_bridges`` connect a LAN or VMs, not containers.
+    Without these rules, the LAN could reach it too, because Linux accepts packets for any local address on
+    any interface. The rule that accepts VPN clients must precede them. ``machine_bridges`` connect a LAN or
+    VMs, not containers.
     """
     query = [match(field("th", "dport"), any_of(ports)), TCP_UDP]
     for protocol, addresses in (("ip", [str(resolver), FOR_HOST]), ("ip6", [str(RESOLVER_6)])):
@@ -55,21 +59,26 @@ def api_rule(port: int, machine_bridges: Sequence[str]) -> Rule:
 
 
 def tunnel_rules(port: int, peers: Mapping[int, str], other_bridges: Sequence[str]) -> Iterator[Rule]:
-    """Keep containers from passing for a host at the VXLAN ``port``, which trusts source addresses.
+    """Keep containers from posing as a host at the VXLAN ``port``, which trusts source addresses.
 
-    A container has three means, and the rules drop each: a forged source from a raw socket, masquerading to
-    this host's address, and a reply from a published port. A real host for which this host routes, such as a
-    VM, may be masqueraded too, so connected peers are exempt from that rule. It drops all packets to a peer,
-    but only VXLAN packets to other addresses: these may be a peer's too, or another service on that port.
+    A container could do that in three ways, and the rules drop each:
 
-    ``peers``: the names of the nftables sets with their addresses, by IP version. ``other_bridges`` are not
-    checked for forged sources: tulle's own bridge, and the bridges of a LAN or VMs.
+    - It forges the source address with a raw socket.
+    - It has its packets masqueraded to this host's address. A real host, such as a VM behind this one, may be
+      masqueraded too, so connected peers are exempt. From other sources, all such packets to a peer are
+      dropped. To other addresses, only VXLAN packets are dropped: the address may be a peer's too, but it may
+      also have another service on that port.
+    - It replies from a published port, which also gives its packets this host's address.
+
+    ``peers``: the names of the nftables sets with the peers' addresses, by IP version. ``other_bridges`` are
+    not checked for forged sources: tulle's own bridge, and the bridges of a LAN or VMs.
     """
     # The chain "spoofed" is at prerouting, before conntrack; "leaving" is at postrouting, after SNAT.
     tunnel = match(field("udp", "dport"), port)
     forged = [*_from_bridges_except(other_bridges), HAS_NO_REVERSE_PATH, DROP]
     yield "spoofed", "tunnels with a forged source", [tunnel, *forged]
-    # Docker's proxy would send the container's reply to that source, as a packet of the host itself.
+    # A container could also forge a request from a peer's VXLAN port to its own published port. Docker's
+    # proxy would then send the container's reply to that peer, as a packet of the host itself.
     yield "spoofed", "forged requests from tunnels", [match(field("th", "sport"), port), *forged]
     forwarded = [tunnel, match(meta("iif"), 0, "!=")]  # this host's own packets have no input interface
     for protocol, name in (("ip", peers[4]), ("ip6", peers[6])):
@@ -83,8 +92,10 @@ def tunnel_rules(port: int, peers: Mapping[int, str], other_bridges: Sequence[st
 
 
 def _from_bridges_except(names: Sequence[str]) -> list[Expression]:
-    """Match packets from any bridge but these. The exceptions are listed, so that a new bridge of an engine
-    is guarded even while no daemon runs.
+    """Match packets from any bridge but these.
+
+    The rules list the exceptions instead of the guarded bridges, so that an engine's new bridge is guarded
+    even while no daemon runs.
     """
     exceptions = [match(meta("iifname"), any_of(names), "!=")] if names else []
     return [match(meta("iifkind"), "bridge"), *exceptions]

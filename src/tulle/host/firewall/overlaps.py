@@ -1,9 +1,10 @@
-"""Builds the nftables table for container networks whose subnets overlap. It lets each address enter the
-host's IP stack from one of these networks only.
+"""Builds the nftables table for container networks whose subnets overlap. ``features/overlaps`` uses it.
 
-Replies to the same address on another network would reach the wrong container.
+Conntrack and the neighbour table know only IP addresses. If two containers with the same address both sent
+packets through the host's IP stack, replies would reach the wrong container. So on each host, an address
+belongs to one of the networks, and the table drops that source address from all others.
 
-For example, if containers on the networks A and B both have 10.1.0.2, and A owns that address on this host,
+For example, containers on the networks A and B both have 10.1.0.2. If A owns that address on this host,
 packets from B's container to the host are dropped. A rule recognizes a frame's network (``sent_on``) by the
 network number in its MAC address. Each rule also exists for the container's IPv6 address (``with_prefix``).
 """
@@ -44,21 +45,21 @@ _CHAINS = (
 
 
 class Sources(NamedTuple):
-    """The source addresses that the network with this number may not use towards the host: ``foreign``, and
-    ``foreign_subnets`` except for its ``own`` addresses in them.
-    """
+    """Which source addresses one network may use towards the host."""
 
-    network: int
-    own: Collection[IPv4Address]
-    foreign: Collection[IPv4Address]
-    foreign_subnets: Sequence[IPv4Network]
+    network: int  # its network number
+    own: Collection[IPv4Address]  # allowed, even inside ``foreign_subnets``
+    foreign: Collection[IPv4Address]  # dropped, because another network owns them
+    foreign_subnets: Sequence[IPv4Network]  # dropped too: their addresses are another network's by default
 
 
 def table(
     bridge: str, mac: str, networks: Sequence[Sources], moving: Collection[IPv4Address]
 ) -> list[nft.Command]:
-    """The commands that replace the table; none if it would drop nothing. The host sends nothing to the
-    addresses that are ``moving`` to another network."""
+    """The commands that replace the table; none if it would drop nothing. ``mac``: the bridge's address.
+
+    ``moving``: the addresses whose owner is changing to another network. The host sends nothing to them.
+    """
     rules = [rule for sources in networks for rule in _source_rules(sources)]
     if rules:
         arriving, check = match(meta("iifname"), bridge), jump("sources")
@@ -85,7 +86,7 @@ def _source_rules(sources: Sources) -> Iterator[nft.Rule]:
 
 
 def _any_address(name: str, addresses: Collection[IPv4Address]) -> list[Expression]:
-    """A condition for each IP version."""
+    """For each IP version, the condition that the header field ``name`` has one of these addresses."""
     if not addresses:
         return []
     ipv4 = sorted(addresses)

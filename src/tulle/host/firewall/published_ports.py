@@ -1,24 +1,23 @@
-"""Published ports: DNAT rules that balance connections over backends on any host.
+"""Writes the DNAT rules of published ports, which balance connections over backends on any host.
 
-One table has the ports of all hosts. Ports that a container publishes only on its own host have the same
-rules in a table of their own (``core.containers.port_mappings``).
+``PublishedPortsTable`` owns the table ``tulle-published``, with the ports that all hosts publish. Ports that
+a container publishes only on its own host get the same rules in a separate table (the function ``table``, for
+``core.containers.port_mappings``).
 
-Every host distributes connections in the same way, by the client's address and port. So another host can take
-over the address of a failed host, and the connections continue.
+Every host chooses a backend by the same hash of the client's address and port. So another host can take over
+the address of a failed host, and the connections continue.
 
-Local processes keep their ports. Ports that other container engines publish also come first, because their
-rules have the priority before ours.
+tulle takes no port from other software. A local process that listens on a port keeps its clients. Ports that
+other container engines publish also take precedence, because their DNAT chains run just before tulle's.
 
-A change replaces only the rules of its ports. Their comments end with a digest of the rules, so a new daemon
-keeps those that it would write again.
+A change replaces only the rules of the affected *forwards*. A ``Forward`` is one port, one range of ports, or
+a *group*: ``MIN_GROUP`` or more *similar* ports, which differ only in their numbers. For example, a new
+backend for the single ports 8001 to 8100 changes one forward, not 100. The comment of a forward's rules ends
+with a digest of these rules, so a new daemon can *adopt* the previous daemon's table and keep the rules that
+it would write again.
 
-The unit of such a change is a ``Forward``: one port or range, or a *group*. Ports are *similar* if they
-differ only in their numbers, and ``MIN_GROUP`` or more similar ports are one group. For example, a new
-backend for the ports 8001 to 8100 changes one forward, not 100.
-
-``publish`` prepares the firewall and the neighbour entries, changes the rules (``_load``), and then deletes
-the UDP conntrack entries of removed backends. The ``retry`` rules let a TCP client that one backend refuses
-try another. The ``restricted_ports`` rules skip the clients that the host's own firewall refuses.
+The table also has the rules of two other modules. ``retry`` lets a TCP client that one backend refuses try
+another. ``restricted_ports`` skips the DNAT for clients that the host's own firewall refuses.
 """
 
 import asyncio
@@ -85,10 +84,13 @@ FAMILIES = {4: "ip", 6: "ip6"}
 ANY: Mapping[int, IPv4Address | IPv6Address] = {4: IPv4Address(0), 6: IPv6Address(0)}
 """Stands for all addresses of the host, by IP version."""
 _UNREACHABLE = IPv6Network("::1"), IPv6Network("fe80::/10")
-"""Addresses of the host whose connections the kernel does not always forward. They are refused, so that
-clients of "localhost" or the host's name continue with IPv4."""
+"""A port that is published at all addresses leaves these out, because the kernel does not always forward
+connections to them. A client of "localhost" or the host's name is refused there, and continues with IPv4.
+"""
 _REFUSALS = {"tcp": {"type": "tcp reset"}, "udp": {"type": "icmpx", "expr": "port-unreachable"}}
-"""For IPv6 clients of a port without IPv6 backends. The host's firewall might drop them silently."""
+"""How IPv6 clients of a port without IPv6 backends are rejected. Otherwise the host's firewall might drop
+their packets silently.
+"""
 
 BackendsByPort = Mapping[Port, frozenset[Backend]]
 _Similar = tuple[Port, frozenset[tuple[IPv4Address, bool]]]
@@ -98,7 +100,8 @@ _Similar = tuple[Port, frozenset[tuple[IPv4Address, bool]]]
 class Forward(NamedTuple):
     """A port or range ``at`` an address of this host, and its backends (``targets``).
 
-    ``group``: for a group, each published port number with its port in the containers. ``port`` is the first.
+    For a group of similar ports, ``port`` is the first of them, and ``group`` has a pair for each: the
+    published port number, and the port in the containers.
     """
 
     port: Port
@@ -108,8 +111,10 @@ class Forward(NamedTuple):
 
 
 class PublishedPortsTable:
-    """The table works while no daemon runs, and the next one leaves it as it is until it knows the containers
-    of all hosts. A ``reconciler.Part``.
+    """Owns the table of the ports that all hosts publish. A ``reconciler.Part``.
+
+    The table works while no daemon runs. The next daemon leaves it unchanged until its first ``publish``,
+    which comes when it knows the containers of all hosts.
     """
 
     def __init__(
@@ -134,7 +139,8 @@ class PublishedPortsTable:
         self._similar: dict[_Similar, BackendsByPort] = {}  # the ports, by what they share
         self._comments: dict[Forward, str] = {}  # the forwards in the kernel, with the comment of their rules
 
-        self._found: tuple[object, Sequence[Restriction]] = None, ()  # ``find_restrictions``, with its inputs
+        # The inputs and the result of the last ``find_restrictions``
+        self._found: tuple[object, Sequence[Restriction]] = None, ()
 
         # A previous daemon's table
         self.adopted = False  # whether the kernel still has it, because nothing was published since
@@ -162,7 +168,7 @@ class PublishedPortsTable:
         return has_groups or port.size > 1 or f"port {port}" in self._adopted_comments
 
     async def find_restrictions(self, ports: Iterable[Port]) -> Sequence[Restriction]:
-        """What the input rules of other firewalls currently mean for these ports."""
+        """The clients to which other firewalls' input rules currently limit these ports. Cached."""
         foreign = self._firewall.foreign
         ranges = {PortRange(port.protocol, port.number, port.numbers[-1]) for port in ports}
         if (inputs := (foreign.fingerprint, ranges)) != self._found[0]:
@@ -177,7 +183,11 @@ class PublishedPortsTable:
         restricted: Sequence[Restriction] = (),
     ) -> None:
         """Publish exactly these ports. A port without backends only keeps its open connections.
-        Raises OSError and UserError."""
+
+        This prepares the firewall and the neighbour entries, changes the rules, and then deletes the UDP
+        conntrack entries of removed backends. ``__init__`` describes ``neighbours`` and ``draining``.
+        ``restricted`` comes from ``find_restrictions``. Raises OSError and UserError.
+        """
         async with self._lock:
             changed = _changed(self.ports, ports) | _changed(self.draining, draining or {})
             was_adopted = self.adopted  # then any port may have had other backends
@@ -190,8 +200,8 @@ class PublishedPortsTable:
         return {port: self.ports.get(port, nobody) | self.draining.get(port, nobody) for port in ports}
 
     async def _restore(self) -> None:
-        async with self._lock:  # others may have been published since the comparison
-            self._bridge_index = 0  # its neighbours may be gone
+        async with self._lock:  # other ports may have been published since the comparison
+            self._bridge_index = 0  # set all neighbour entries again, because they may be gone
             await self._publish(self.ports, self.neighbours, self.restrictions)
             await move_udp_clients(self._with_draining(self.ports))
 
@@ -221,7 +231,7 @@ class PublishedPortsTable:
         self._bridge_index, self.neighbours = index, neighbours
 
     def _load(self, ports: BackendsByPort, restricted: Sequence[Restriction]) -> None:
-        """Replace only the rules that change, if possible."""
+        """Write the rules for ``ports``: only the changed forwards if possible, or else the whole table."""
         similar, old_forwards, new_forwards = _regrouped(self._similar, self.ports, ports)
         comments = dict(self._comments)  # a copy, since the kernel may refuse the change
         outdated = [comments.pop(forward) for forward in old_forwards - new_forwards if forward in comments]
@@ -229,8 +239,10 @@ class PublishedPortsTable:
         added = {forward: rules_for(forward) for forward in sorted(new_forwards - old_forwards, key=_comment)}
         # A rule is (chain, comment, expressions), and all rules of a forward have one comment.
         comments.update((forward, rules[0][1]) for forward, rules in added.items() if rules)
+        # The guards skip the DNAT for restricted clients. If they change, the whole table is written. An
+        # adopted table is an exception, because ``_change_rules`` replaces its guards anyway.
         guards = restricted_ports.rules(restricted, self._bridge)
-        has_same_guards = self.adopted or restricted == self.restrictions  # adoption replaces them
+        has_same_guards = self.adopted or restricted == self.restrictions
         if not ports:
             self._table.remove()
         elif not (has_same_guards and self._change_rules(outdated, list(added.values()), guards)):
@@ -242,13 +254,16 @@ class PublishedPortsTable:
         commands = partial(cluster_table, rules, self._addresses)
         try:
             self._table.write(commands(spares_listeners=True))
-        except FileNotFoundError:  # the kernel cannot look for listening sockets, so only the daemon does
+        except FileNotFoundError:  # the kernel lacks nft_socket, so only the daemon notices listeners
             self._table.write(commands(spares_listeners=False))
 
     def _change_rules(
         self, outdated: Sequence[str], new: Sequence[Sequence[nft.Rule]], guards: Sequence[nft.Rule]
     ) -> bool:
-        """``new``: the rules of each new forward. Returns False if the whole table must be written."""
+        """Remove the rules with the ``outdated`` comments, and add the rules of each ``new`` forward.
+
+        Returns False if the whole table must be written instead.
+        """
         if not self.adopted:
             return self._table.change_rules(outdated, itertools.chain(*new))
         # Keep each of the previous daemon's forwards whose rules are all there, with the same digest.
@@ -271,8 +286,11 @@ class PublishedPortsTable:
         return found + await self._source_routing.differences(complete)
 
     def _lost_neighbours(self) -> bool:
-        """Checks only one entry, because the kernel deletes all neighbours of a link that goes down. An
-        announcement of a local container also turns its permanent entry into an ordinary one."""
+        """Whether the backends' permanent neighbour entries have disappeared.
+
+        Checking one entry is enough, because the kernel deletes all neighbours of a link that goes down. An
+        entry also counts as lost if a local container's announcement has made it an ordinary one.
+        """
         address = next(iter(self.neighbours), None)
         if address is None or self.is_changing:
             return False
@@ -281,11 +299,11 @@ class PublishedPortsTable:
         return found is None or not found.is_permanent
 
     async def default_denies(self) -> list[str]:
-        """The firewall chains whose default deny published ports pass. Raises UserError."""
+        """Other firewalls' chains that drop by default, and that published ports bypass. Raises UserError."""
         return await self._firewall.default_denies()
 
     def rejection(self, port: Port) -> str:
-        """Why another firewall rejects the clients of a port; "" if none is known to."""
+        """The reason and remedy if firewalld rejects the clients of a port; otherwise ""."""
         accepted = self._firewall.strict_forward_ports
         if accepted is None or all(any(number in span for span in accepted) for number in port.numbers):
             return ""
@@ -308,7 +326,10 @@ def _comment(forward: Forward) -> str:
 
 
 def _similarity(port: Port, targets: frozenset[Backend]) -> _Similar:
-    """A range, or a port whose backends listen on different ports, is similar only to itself."""
+    """The key that similar ports share.
+
+    A range is similar only to itself, and so is a port whose backends listen on different ports.
+    """
     if port.size == 1 and len({target.port for target in targets}) == 1:
         return port._replace(number=0), frozenset((target.address, target.ipv4_only) for target in targets)
     return port, frozenset()
@@ -317,9 +338,10 @@ def _similarity(port: Port, targets: frozenset[Backend]) -> _Similar:
 def _regrouped(
     similar: Mapping[_Similar, BackendsByPort], before: BackendsByPort, after: BackendsByPort
 ) -> tuple[dict[_Similar, BackendsByPort], set[Forward], set[Forward]]:
-    """Update ``similar``, the ports by what they share, for the change from ``before`` to ``after``.
+    """Apply the change from ``before`` to ``after`` to ``similar``, which has the ports by ``_similarity``.
 
-    Also returns the old and the new forwards of the changed ports, and of the ports that are similar to them.
+    Returns the updated mapping, the old forwards and the new forwards. Both sets of forwards cover only the
+    changed ports and the ports that are similar to them.
     """
     affected: dict[_Similar, dict[Port, frozenset[Backend]]] = {}
 
@@ -342,7 +364,7 @@ def _regrouped(
 
 
 def _forwards(similar: BackendsByPort) -> list[Forward]:
-    """A forward for each of these ports, or one for all if they are many."""
+    """A forward for each of these similar ports, or one group if there are at least ``MIN_GROUP``."""
     if len(similar) < MIN_GROUP:
         return [Forward(port, targets, ANY[4]) for port, targets in similar.items()]
     first = min(similar)
@@ -351,9 +373,11 @@ def _forwards(similar: BackendsByPort) -> list[Forward]:
 
 
 def rules_of(forward: Forward, refuses: bool = True) -> list[nft.Rule]:
-    """A forward's rules in both IP versions. The digest also covers the chains, which adoption keeps.
+    """A forward's rules for both IP versions, with their digest in the comments.
 
-    Without ``refuses``, clients of an IP version that no backend has find a closed port of the host.
+    The digest also covers the chains, because a daemon that adopts the table does not rewrite those.
+    ``refuses``: reject the clients of an IP version that no backend has. If False, there is no rule for them,
+    and they reach a closed port of the host.
     """
     addresses = [ip_address(forward.port.address)] if forward.port.address else ANY.values()
     handled = [at for at in addresses if refuses or reachable_over(at.version, forward.targets)]
@@ -363,10 +387,12 @@ def rules_of(forward: Forward, refuses: bool = True) -> list[nft.Rule]:
 
 
 async def move_udp_clients(ports: Mapping[Port, Iterable[Backend]], also_others: bool = False) -> None:
-    """Rebalance the clients of these ports whose flows go to none of these backends. ``also_others``: also
-    the clients of all other ports that were published.
+    """Delete the conntrack entries of UDP flows to these ports that go to none of the port's backends.
 
-    Conntrack keeps a UDP flow at its backend for as long as it has packets, even if that is a closed port.
+    The client's next packet then gets a current backend. Otherwise conntrack would keep a flow at its old
+    backend for as long as the client sends, even if that backend's port is closed.
+
+    ``also_others``: also delete the flows of all published ports that are not in ``ports``.
     """
     by_number: dict[int, list[Port]] = {}
     for port in ports:
@@ -374,7 +400,10 @@ async def move_udp_clients(ports: Mapping[Port, Iterable[Backend]], also_others:
             by_number.setdefault(number, []).append(port)
 
     def is_misdirected(outside: Place, inside: Place) -> bool | None:
-        """Whether ``inside`` is no backend of the port at ``outside``; None if that is not in ``ports``."""
+        """Whether a flow to the host's port ``outside`` ends at an ``inside`` that is not its backend.
+
+        Returns None if ``outside`` is not in ``ports``.
+        """
         published = [
             port for port in by_number.get(outside.port, ()) if port.is_open_at(str(outside.address))
         ]
@@ -412,8 +441,9 @@ async def move_udp_clients(ports: Mapping[Port, Iterable[Backend]], also_others:
 def loopback_access(bridge: str) -> list[KernelObject]:
     """What this host needs to reach containers through 127.0.0.1 and ::1.
 
-    The kernel must route loopback addresses to the bridge, and accept ::1 in replies from there. The firewall
-    drops IPv4 packets with such addresses from containers, and the kernel IPv6 ones.
+    The kernel must route loopback addresses to the bridge, and accept ::1 in replies from there. Containers
+    cannot abuse this: the firewall drops their packets with IPv4 loopback addresses, and the kernel drops
+    their packets with ::1.
     """
     found: list[KernelObject] = [Sysctl(f"ipv4/conf/{bridge}/route_localnet", "1")]
     if _has_ipv6(bridge):
@@ -430,7 +460,7 @@ def _backend_neighbours(index: int) -> set[IPv4Address]:
     with Rtnl() as rtnl:
         permanent = [entry for entry in rtnl.dump(netlink.list_neighbours(index)) if entry.is_permanent]
     return {
-        IPv4Address(ip_address(entry.ip).packed[-4:])  # an IPv6 entry can outlive its twin
+        IPv4Address(ip_address(entry.ip).packed[-4:])  # an IPv6 entry can outlive the IPv4 entry
         for entry in permanent
         if network_of(entry.mac)
     }
@@ -473,11 +503,13 @@ def _common_rules(addresses: Sequence[IPv4Network | IPv6Network], spares_listene
 def _hook_rules(
     family: str, addresses: Sequence[IPv4Network | IPv6Network] = (), spares_listeners: bool = False
 ) -> list[nft.Rule]:
-    """The rules that choose the connections for the ports. ``spares_listeners``: a local process that listens
-    gets external clients immediately, even while no daemon runs. ``addresses``: if any, ports open only in
-    these subnets and at loopback.
+    """The base chains' rules, which send connections to this host's addresses to the chain "ports".
+
+    ``addresses``: if not empty, ports are open only in these subnets and at loopback. ``spares_listeners``:
+    skip the DNAT for external clients if a local process listens on the port. The process then gets its
+    clients immediately, even while no daemon runs.
     """
-    # Loopback addresses are only for local processes. The kernel would refuse others only after the DNAT.
+    # Only local processes may connect to a loopback address. The kernel checks that too late, after the DNAT.
     skipped = [[match(field("ip", "daddr"), prefix(LOOPBACK))]] if family != "ip6" else []
     skipped += [[IS_LOCAL, HAS_SOCKET]] if spares_listeners else []
     local = [IS_LOCAL, jump(_PORTS)]
@@ -490,8 +522,11 @@ def _hook_rules(
 
 
 def _rules(forward: Forward, is_inet: bool = True) -> Iterable[nft.Rule]:
-    """The rules of a forward in one IP version. Backends with the same port share one rule and its map,
-    because the time to load a table grows with the square of its sets and maps."""
+    """The rules of a forward for the IP version of ``forward.at``. ``is_inet``: the table has both versions.
+
+    Backends with the same port share one rule and its map, because the time to load a table grows with the
+    square of the number of its sets and maps.
+    """
     published, family = forward.port, FAMILIES[forward.at.version]
     protocol = published.protocol
     arriving = [match(meta("nfproto"), f"ipv{forward.at.version}")] if is_inet else []
@@ -515,11 +550,11 @@ def _rules(forward: Forward, is_inet: bool = True) -> Iterable[nft.Rule]:
         dnat = {"dnat": {"family": family, "addr": backend} | _new_port(forward, port)}
         yield _PORTS, _comment(forward), [*arriving, *marks.publish(), dnat]
     if protocol == "tcp" and len(targets) > 1 and (forward.at.version == 4 or published.address):
-        yield retry.rule_for(_numbers(forward), _comment(forward))  # for both IP versions
+        yield retry.rule_for(_numbers(forward), _comment(forward))  # one rule serves both IP versions
 
 
 def _numbers(forward: Forward) -> object:
-    """What the destination port is compared with."""
+    """The forward's published port numbers as an nftables value: a set, a range or one number."""
     numbers = forward.port.numbers
     if forward.group:
         return any_of([number for number, _ in forward.group])
@@ -527,7 +562,10 @@ def _numbers(forward: Forward) -> object:
 
 
 def _new_port(forward: Forward, inner: int) -> dict[str, object]:
-    """The port of the DNAT, if the first port of a forward is ``inner`` in the containers."""
+    """The "port" argument of the DNAT statement; empty if a range keeps its numbers.
+
+    ``inner``: the port in the containers that corresponds to the forward's first port.
+    """
     port = forward.port
     if port.size == 1 and not forward.group:
         return {"port": inner}

@@ -1,16 +1,19 @@
 """Serves DNS on port 53 of tulle's addresses without binding that port.
 
 A socket on port 53 of any one address keeps every other process from binding the wildcard address: Docker's
-``-p 53:53``, Pi-hole, dnsmasq. So the DNS server binds a private port, and nftables rewrites the
-port of queries and replies.
+``-p 53:53``, Pi-hole, dnsmasq. So the DNS server binds a private port, and nftables rewrites the port of
+queries and replies.
 
 The rewrite is stateless, and happens after all input filters and before all output filters. Firewalls and
-conntrack therefore see port 53 in both directions. Its ``rules`` are in the main table, because each base
-chain slows all of the host's traffic. ``tulle-resolver`` has only NAT chains, which see first packets.
+conntrack therefore see port 53 in both directions. The rewriting ``rules`` are in the main table, because
+each further base chain slows all of the host's traffic. A second table, ``tulle-resolver``, keeps other
+software's port mappings from capturing the queries. It has only NAT chains, which see only the first packet
+of a connection.
 
-Without a daemon, the kernel refuses queries, and the host's processes ask their next server, which does not
-know containers' names. So the first refusal begins a grace period in which NXDOMAIN replies are dropped, and
-these clients ask again. Names that exist are not delayed.
+While no daemon runs, the kernel refuses queries. The host's processes then ask their next DNS server, which
+replies NXDOMAIN for containers' names. To bridge a restart, the first refusal begins a *grace period*, in
+which NXDOMAIN replies to this host are dropped, so that the clients retry. Names that the other server knows
+are not delayed.
 """
 
 import asyncio
@@ -40,13 +43,15 @@ FOR_HOST = "127.0.53.53"
 PRIVATE_PORTS = range(6753, 6763)
 """The DNS server binds the first free one. They are below the ephemeral ports."""
 GRACE_PERIOD = 12
-"""Seconds without a daemon in which clients wait, so that no lookup fails in a restart of 10 seconds."""
+"""The length of the grace period in seconds, so that no lookup fails during a restart of 10 seconds."""
 _DNS = 53
 _EXPIRING = {"flags": ["timeout", "dynamic"], "size": 4}
 _GRACE = nft.Set("grace", "inet_service", (), _EXPIRING | {"timeout": GRACE_PERIOD})
-"""Has port 53 during the grace period."""
+"""A set that serves as a timer: it contains port 53 during the grace period."""
 _REFUSING = nft.Set("refusing", "inet_service", (), _EXPIRING | {"timeout": 24 * 3600})
-"""Has port 53 after the first refusal, so there is one grace period until a daemon replaces the table."""
+"""Contains port 53 after the first refusal. It prevents a second grace period until a daemon replaces the
+table.
+"""
 _IS_NXDOMAIN = match(bits(transport(88, 8), 15), 3)  # the RCODE: in byte 3 after the UDP header
 _NO_QUERY = match(field("th", "dport"), _DNS, "!=")
 SETS = _GRACE, _REFUSING
@@ -61,8 +66,10 @@ PrivatePorts = Mapping[str, int]
 
 
 class ResolverPort:
-    """``set_ports`` replaces the main table, which has the ``previous`` daemon's ports until then. All
-    methods raise OSError and UserError.
+    """Keeps the rules for port 53 in step with the DNS server's sockets.
+
+    ``set_ports`` rewrites the main table with new private ports. ``previous``: the previous daemon's private
+    ports, which that table has until then. All methods raise OSError and UserError.
     """
 
     def __init__(
@@ -80,8 +87,8 @@ class ResolverPort:
         the kernel does not allow that."""
         can_rewrite = await asyncio.to_thread(nft.can_rewrite)
         self._private_ports = {**self._private_ports, address: private_port} if can_rewrite else {}
-        # Containers' queries wait for a write, so a needless one is left to ``finish_start``. For FOR_HOST,
-        # it is needed to end the grace period.
+        # A write delays containers' queries. So if the previous daemon's rules already have this port, leave
+        # the write to ``finish_start``. FOR_HOST always needs a write, which ends the grace period.
         if address == FOR_HOST or self._previous.get(address) != private_port:
             await self._write()
         return can_rewrite
@@ -92,9 +99,12 @@ class ResolverPort:
             await self._write()
 
     async def leave(self) -> None:
-        """The daemon stops. The rules stay, for the grace period and for the sockets that systemd keeps.
-        Only without ``nft_socket`` are they removed, because clients would not recognize the kernel's
-        refusals (see ``_rules``)."""
+        """Prepare for the daemon's stop.
+
+        Normally the rules stay, for the grace period and for the sockets that systemd keeps. If the kernel
+        lacks ``nft_socket``, they are removed, because clients would not recognize the kernel's refusals (see
+        ``_rules``).
+        """
         if self._private_ports and not await asyncio.to_thread(nft.can_find_sockets):
             self._private_ports = {}
             await self._write()
@@ -107,7 +117,10 @@ class ResolverPort:
 
 
 def _nat_rules(addresses: Iterable[str]) -> Iterator[nft.Rule]:
-    """The first NAT rule that matches decides, so a translation that changes nothing keeps others away."""
+    """Keep other software's DNAT, such as Docker's `-p 53:53`, away from queries to these addresses.
+
+    Only the first matching NAT rule applies, so these rules DNAT a query to its unchanged destination.
+    """
     yield from ((chain.name, "other traffic", [_NO_QUERY, RETURN]) for chain in _CHAINS)
     for address in addresses:
         query = [match(field("ip", "daddr"), address), TCP_UDP]
@@ -118,7 +131,10 @@ def _nat_rules(addresses: Iterable[str]) -> Iterator[nft.Rule]:
 
 
 def rules(private_ports: PrivatePorts, checks_socket: bool) -> Iterator[nft.Rule]:
-    """The rules for the main table. They must be the last in "delivered"."""
+    """The rules for the main table. They must be the last in its chain "delivered".
+
+    ``checks_socket``: the kernel has ``nft_socket``, so the rules can tell whether the daemon listens.
+    """
     if not private_ports:
         return
     for end in ("dport", "sport"):
@@ -131,13 +147,16 @@ def rules(private_ports: PrivatePorts, checks_socket: bool) -> Iterator[nft.Rule
 
 
 def parse_ports(comments: Iterable[str]) -> PrivatePorts:
-    """The argument of ``rules``, from the comments of a previous daemon's rules."""
+    """Recover a previous daemon's private ports from the comments of its rules."""
     return {found[1]: int(found[2]) for comment in comments if (found := _REPLY_COMMENT.fullmatch(comment))}
 
 
 def _rules(address: str, private_port: int, checks_socket: bool) -> Iterator[nft.Rule]:
-    """``checks_socket``: while no daemon listens, queries keep port 53. Otherwise the kernel's refusal would
-    quote a port that the client does not know, and the client would wait for its timeout."""
+    """Rewrite the port of the queries to one address, and of their replies.
+
+    With ``checks_socket``, a query gets port 53 back if no daemon listens. Otherwise the kernel's refusal
+    would quote the private port, which the client does not know, and the client would wait for its timeout.
+    """
     to_server, from_server = (match(field("ip", end), address) for end in ("daddr", "saddr"))
     for protocol in ("udp", "tcp"):
         source, destination = field(protocol, "sport"), field(protocol, "dport")
@@ -155,7 +174,7 @@ def _rules(address: str, private_port: int, checks_socket: bool) -> Iterator[nft
 
 
 def _begin_grace_period() -> Iterator[nft.Rule]:
-    """The last rules: queries that still have port 53 reach no daemon."""
+    """The chain's last rules. A query that still has port 53 here reaches no daemon, and will be refused."""
     port = field("udp", "dport")
     refused = match(field("ip", "daddr"), FOR_HOST), match(port, _DNS)
     is_first = match(port, f"@{_REFUSING.name}", "!=")
@@ -165,8 +184,12 @@ def _begin_grace_period() -> Iterator[nft.Rule]:
 
 
 def _rewrite(comment: str, query: list[Expression], protocol: str, port: int) -> Iterator[nft.Rule]:
-    """Give queries another port. The kernel would update a UDP checksum of 0, which means none (RFC 768): see
-    ``nft_payload_csum_inet`` in Linux 6.12's net/netfilter/nft_payload.c."""
+    """Change the destination port of the queries that match.
+
+    A UDP checksum of 0 means "no checksum" (RFC 768), but the kernel would update it like any other
+    (``nft_payload_csum_inet`` in Linux 6.12's net/netfilter/nft_payload.c). So such queries get a separate
+    rule, which sets the checksum back to 0.
+    """
     change = put(field(protocol, "dport"), port)
     if protocol == "udp":
         checksum = field("udp", "checksum")

@@ -1,8 +1,9 @@
 """The nftables rules that keep a published port closed to the clients that the host's own firewall refuses.
 
-They are part of the table of ``published_ports``, and only skip its DNAT. A refused client then arrives at
-the input chains, which drop, reject and log it as the administrator wrote. The host's own processes and
-tulle's containers are no external clients, and are not checked.
+``foreign.port_rules`` finds these clients, for example from `ufw deny 8080`. The rules here are part of the
+table of ``published_ports``, and only skip its DNAT. A refused client then arrives at the input chains, which
+drop, reject and log it as the administrator wrote. The host's own processes and tulle's containers are not
+checked.
 """
 
 from collections.abc import Iterator, Sequence
@@ -15,7 +16,7 @@ CHAIN = nft.Chain("restricted")
 
 
 def rules(restrictions: Sequence[Restriction], bridge: str) -> list[nft.Rule]:
-    """The first rule precedes the DNAT in the chain ``prerouting``."""
+    """The rules of ``CHAIN``, and the jump to it, which must precede the DNAT in the chain "prerouting"."""
     if not restrictions:
         return []
     entry = "prerouting", "", [match(meta("iifname"), bridge, "!="), jump(CHAIN.name)]
@@ -23,6 +24,7 @@ def rules(restrictions: Sequence[Restriction], bridge: str) -> list[nft.Rule]:
 
 
 def _rules_of(restriction: Restriction) -> Iterator[list[Expression]]:
+    """Admitted clients return to the base chain, which goes on to the DNAT. All others skip the DNAT."""
     version, (protocol, first, last) = restriction.version, restriction.ports
 
     def has_address(name: str, span: range) -> list[Expression]:

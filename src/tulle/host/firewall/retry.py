@@ -1,11 +1,12 @@
 """The nftables rules that let a client of a published port try another backend if the chosen one refuses its
 connection.
 
-A stopping server closes its socket a moment before all hosts have heard of its stop signal. So the first
-reset that answers a client's SYN is dropped. Conntrack has forgotten the connection by then, and the SYN that
-the client repeats after a second goes to a current backend. A second reset passes, so a port that is really
-closed is still refused. This is for TCP ports with several backends; it is part of the table of
-``published_ports``.
+A stopping server closes its socket a moment before all hosts have heard of its stop signal. Clients that are
+sent to it meanwhile would be refused. So the rules drop the first reset that answers a client's SYN. The
+reset has already made conntrack forget the connection, so the SYN that the client retransmits after a second
+goes to a current backend. A second reset passes, so a port that is really closed is still refused.
+
+The rules apply to TCP ports with several backends, and are part of the table of ``published_ports``.
 """
 
 from tulle.host.firewall import marks
@@ -17,7 +18,7 @@ REFUSED = "refused"
 SET = nft.Set(REFUSED, "inet_service", (), {"flags": ["timeout", "dynamic"], "timeout": 5, "size": 65535})
 _HOOK, _PORTS, _RETRY = "replies", "refusals", "retry"
 CHAINS = nft.Chain(_RETRY), nft.Chain(_PORTS), nft.Chain(_HOOK, "prerouting", "filter", -10)
-"""Before routing, so also for clients on this host, such as a reverse proxy."""
+"""The base chain is at prerouting, so it also serves clients on this host, such as a reverse proxy."""
 _RST_ACK = 0x14
 
 

@@ -1,9 +1,12 @@
 """Sends the replies of published ports through the uplink that the host's own replies would take.
 
-A host with several uplinks has routing rules like ``from 192.168.2.2 lookup 2``. A reply is routed while its
-source is still the container's address, so such a rule does not match. This module writes an nftables table
-that marks replies by the address that the client connected to, and a copy of each such rule for that mark.
-The mark exists only between the prerouting and forward hooks. Both work while no daemon runs.
+A host with several uplinks has routing rules like ``from 192.168.2.2 lookup 2``. But a backend's reply is
+routed before the DNAT is undone. Its source is still the container's address, so such a rule does not match.
+
+This module therefore gives each affected host address a number. An nftables table puts the number of the
+address that the client connected to into the reply's mark, between the prerouting and forward hooks. Each
+routing rule gets a *copy* that matches this mark instead of the source. The table and the copies work while
+no daemon runs.
 """
 
 import asyncio
@@ -28,7 +31,7 @@ from tulle.host.reconcile.routing_rules import KERNEL_PROTOCOL, OWN_TABLES
 MAX_ADDRESSES = 127
 _SHIFT = 24
 _MASK = MAX_ADDRESSES << _SHIFT
-"""The bits with the number of the address. Routing rules with this mask are tulle's."""
+"""The bits of the mark that hold the address's number. Routing rules with this mask are tulle's copies."""
 # The chain "marked" sets the mark before routing, and "routed" clears it afterwards.
 _CHAINS = nft.Chain("marked", "prerouting", "filter", 310), nft.Chain("routed", "forward", "filter", -300)
 _NOT_SUPPRESSED = 0xFFFFFFFF  # the kernel's value for a rule without ``suppress_prefixlength``
@@ -37,7 +40,7 @@ Address = IPv4Address | IPv6Address
 
 
 class _Copy(NamedTuple):
-    """A routing rule for the replies with this mark."""
+    """tulle's copy of one of the host's routing rules. It matches ``mark`` instead of a source address."""
 
     family: int
     priority: int
@@ -68,13 +71,13 @@ class _Copy(NamedTuple):
 
 
 class SourceRouting:
-    """A ``reconciler.Part``. The table and the copies exist while ports are published."""
+    """Keeps the table and the copies up to date while ports are published. A ``reconciler.Part``."""
 
     def __init__(self, own_tables: OwnTables, bridge: str) -> None:
         self._bridge = bridge
         self._table = own_tables.own(UPLINKS)
         self._marks: dict[Address, int] | None = None
-        """What the table has; None until this daemon has written or removed it."""
+        """The mark of each address in the table; None until this daemon has written or removed the table."""
         self._is_wanted = False
         self._lock = asyncio.Lock()
 
@@ -83,7 +86,7 @@ class SourceRouting:
         return len(self._marks or ())
 
     async def set_wanted(self, is_wanted: bool) -> None:
-        """Raises OSError."""
+        """Create the table and the copies, or remove them. Raises OSError."""
         if is_wanted != self._is_wanted or self._marks is None:
             self._is_wanted = is_wanted
             await self._reconcile()
@@ -113,14 +116,17 @@ class SourceRouting:
 
 
 def remove_routing_rules() -> None:
-    """Blocking. Raises OSError."""
+    """Remove all copies. Blocking. Raises OSError."""
     _, _, actual = _read()
     with Rtnl() as rtnl:
         rtnl.send([copy.request(netlink.DELRULE) for copy in actual])
 
 
 def _read() -> tuple[dict[Address, int], set[_Copy], set[_Copy]]:
-    """The mark of each address with a rule, the copies that should exist, and those that do. Blocking."""
+    """Read the host's routing rules. Blocking.
+
+    Returns the mark of each host address that a rule selects, the wanted copies, and the existing copies.
+    """
     families = [netlink.FAMILY[version] for version in ((4, 6) if has_ipv6() else (4,))]
     with Rtnl() as rtnl:
         rules = [rule for family in families for rule in rtnl.dump(netlink.list_rules(family))]
@@ -137,7 +143,7 @@ def _read() -> tuple[dict[Address, int], set[_Copy], set[_Copy]]:
 
 
 def _selects_by_source(rule: RoutingRule) -> bool:
-    """Whether a rule of the administrator chooses a table for all packets of the host from some addresses."""
+    """Whether this is an administrator's rule that routes the host's packets by their source alone."""
     has = rule.attributes
     return (
         bool(rule.source_length)

@@ -1,8 +1,13 @@
 """Keeps the host's firewall in step with what the daemon needs.
 
-``Firewall`` decides when its three parts act: tulle's ``main_table``, the ``accept_rules`` in the *foreign*
-tables of other firewalls, and the ``diagnosis`` of what those still block. A change of rules replaces the
-whole main table, and a change of addresses only updates its sets.
+``Firewall`` coordinates three parts:
+
+- ``MainTable`` writes tulle's own table, ``inet tulle``.
+- ``AcceptRules`` adds accept rules for the same traffic to the *foreign* tables, those of other firewalls.
+- ``Diagnosis`` reports what the other firewalls still block.
+
+The daemon calls the ``set_*`` methods. A change of rules replaces the whole main table, and a change of
+addresses only updates its sets. The reconciler calls ``differences`` to repair what other processes change.
 """
 
 import asyncio
@@ -42,8 +47,10 @@ class Firewall:
         self._others: Callable[[], OtherHosts] = OtherHosts  # see ``follow_other_hosts``
         self._is_outdated = False  # the kernel has refused the last change of the table
         self._last_clean: Obstacles | None = None
-        """``foreign.obstacles`` at the last comparison without differences. Any change of a table replaces
-        that object, so while it is the same, nothing needs to be compared. None forces a comparison."""
+        """The value of ``foreign.obstacles`` at the last comparison that found no differences. That object is
+        replaced whenever any table changes, so while it is the same, the comparison can be skipped. None
+        forces a comparison.
+        """
 
     async def start(self, exposed: Sequence[Exposed] = ()) -> None:
         """Load the table. Addresses and networks in a previous daemon's sets are kept.
@@ -107,7 +114,7 @@ class Firewall:
     # Rules
 
     def follow_other_hosts(self, others: Callable[[], OtherHosts]) -> None:
-        """Block these hosts' ports for containers. Each comparison asks for them."""
+        """Set the callback that lists other hosts' ports to block for containers. Comparisons poll it."""
         self._others = others
 
     async def set_exposed(self, exposed: Sequence[Exposed]) -> None:
@@ -136,7 +143,7 @@ class Firewall:
                 raise
 
     async def set_docker_ports(self, docker_ports: bool) -> None:
-        """Accept the packets for Docker's ``ports``, whose addresses ``docker_user`` replaces."""
+        """Add or remove the accept rule for Docker's ``ports`` in Docker's chains: see ``docker_user``."""
         async with self._lock:
             if docker_ports != self._accept_rules.docker_ports or self._is_outdated:
                 self._accept_rules.docker_ports, self._last_clean = docker_ports, None
@@ -146,7 +153,7 @@ class Firewall:
         """Rewrite port 53 of these addresses: see ``resolver_port``."""
         async with self._lock:
             self._want(resolver_ports=ports)
-            is_outdated, self._is_outdated = self._is_outdated, True
+            is_outdated, self._is_outdated = self._is_outdated, True  # stays True if the write fails
             with _as_user_error():
                 await self._main.write()
             self._is_outdated = is_outdated
@@ -188,7 +195,7 @@ class Firewall:
             await self._main.write()
         self._is_outdated = False
 
-    # The current state. At first, it is that of the previous daemon
+    # The current state. Right after the start, it comes from the previous daemon's table
 
     @property
     def admitted(self) -> frozenset[str]:
@@ -214,7 +221,7 @@ class Firewall:
 
     @property
     def strict_forward_ports(self) -> list[range] | None:
-        """See ``AcceptRules.strict_forward_ports``."""
+        """With firewalld's StrictForwardPorts=yes, the only ports whose DNAT it accepts; otherwise None."""
         return self._accept_rules.strict_forward_ports
 
     async def default_denies(self) -> list[str]:
@@ -227,8 +234,8 @@ class Firewall:
     # Comparisons for the reconciler
 
     async def differences(self, complete: bool) -> list[Difference]:
-        """What the reconciler must repair or report. Unless ``complete``, nftables may not be reread."""
-        if self.foreign.saved.files:
+        """What the reconciler must repair or report. Without ``complete``, rereading nftables is optional."""
+        if self.foreign.saved.files:  # damaged rule files, which the user may have fixed by now
             await asyncio.to_thread(self.foreign.saved.search)
         async with self._lock:
             found = await self._compare_if_changed(complete)
@@ -267,7 +274,8 @@ class Firewall:
             table = [self._needs_reload("did not mark what an output chain drops", expected=True)]
         elif bool(self._accept_rules.accepted().egress_lists) != wanted.has_egress_list:
             table = [self._needs_reload("was for another allowlist", expected=True)]
-        # The table follows the rules: its reload also adds them, and their plans would add them again.
+        # The accept rules come first. Reloading the table adds the missing ones too, so repairing them after
+        # the reload would add them a second time.
         return [*missing.rules, *table, *missing.firewalld_settings]
 
     async def _has_other_routes(self) -> bool:
@@ -280,7 +288,10 @@ class Firewall:
         return now != (wanted.uplinks, wanted.host_subnets)
 
     def _needs_reload(self, reason: str, expected: bool) -> Difference:
-        """``expected``: no other process has damaged the table, so its reload is not reported as a repair."""
+        """A difference whose repair replaces the main table.
+
+        ``expected``: no other process has damaged the table, so the reload is not reported as a repair.
+        """
         return Difference("firewall", str(self._main.in_kernel), reason, self._reload, expected=expected)
 
     async def _reload(self) -> None:

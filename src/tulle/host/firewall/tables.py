@@ -1,8 +1,12 @@
 """Declares all of tulle's nftables tables on the host, and restores and removes them.
 
 A part of the daemon becomes the *owner* of a table with ``OwnTables.own``. A table is *stale* if it exists
-although no owner wants it, because a previous daemon had other options, or a saved ruleset has brought it
-back. It would forward ports that are no longer published, to addresses that other containers have by now.
+although no owner wants it: a previous daemon had other options, or a saved ruleset has brought it back. Stale
+tables are removed. They could, for example, forward ports that are no longer published, to addresses that
+other containers have by now.
+
+A table that the previous daemon has left is *inherited*. It may still carry traffic, so it does not become
+stale before the new daemon's parts have had the chance to own it.
 """
 
 import asyncio
@@ -19,13 +23,15 @@ from tulle.networks import docker_subnets
 
 
 class Lifetime(Enum):
-    WHILE_WANTED = auto()
-    ALWAYS = auto()  # until its owner or ``remove_all`` removes it
-    WITH_GWBRIDGE = auto()  # the same, but ``remove_all`` leaves it while Docker keeps docker_gwbridge
+    """When a table is removed."""
+
+    WHILE_WANTED = auto()  # as soon as it is stale
+    ALWAYS = auto()  # only by its owner or by ``remove_all``
+    WITH_GWBRIDGE = auto()  # like ALWAYS, but ``remove_all`` leaves it while docker_gwbridge exists
 
 
 DECLARED: dict[Table, Lifetime] = {}
-"""Tables are not recognized by the prefix "tulle", because administrators may use it too."""
+"""All of tulle's tables. The prefix "tulle" does not identify them, because administrators may use it too."""
 
 
 def _declare(family: str, name: str, lifetime: Lifetime = Lifetime.WHILE_WANTED) -> Table:
@@ -40,7 +46,7 @@ def _per_version(name: str, lifetime: Lifetime = Lifetime.WHILE_WANTED) -> dict[
 MAIN = _declare("inet", "tulle", Lifetime.ALWAYS)
 CHECK = _per_version("tulle-check")
 CLIENTS = _declare("inet", "tulle-clients")
-CONTAINER_PORTS = _per_version("tulle-ports-*")  # with the name of a container's host-side veth
+CONTAINER_PORTS = _per_version("tulle-ports-*")  # * is the name of a container's host-side veth
 DOCKER_PORTS = _per_version("tulle-ports-docker")
 GWBRIDGE = {family: _declare(family, "tulle-gwbridge", Lifetime.WITH_GWBRIDGE) for family in ("bridge", "ip")}
 HOST_ACCESS = _declare("inet", "tulle-host")
@@ -57,23 +63,29 @@ UPLINKS = _declare("inet", "tulle-uplinks")
 
 
 class OwnTables:
-    """A ``reconciler.Part``. It restores what owners ``want``, and removes stale tables."""
+    """The tables that this daemon owns. A ``reconciler.Part``.
+
+    It restores the contents that an owner has set with ``OwnedTable.want``, and removes stale tables.
+    """
 
     def __init__(self) -> None:
         self._owned: dict[Table, OwnedTable] = {}
         self._inherited: set[Table] = set()  # of the previous daemon, and not written since
 
     def own(self, table: Table) -> OwnedTable:
-        """An inherited table then stays until its owner writes or removes it."""
+        """Become the table's owner. If the table is inherited, it stays until it is written or removed."""
         return self._owned.setdefault(table, OwnedTable(table))
 
     async def release(self, table: Table) -> None:
-        """Remove a table whose owner has ended. Raises OSError."""
+        """Remove a table, and give up its ownership. Raises OSError."""
         await asyncio.to_thread(self.own(table).remove)
         del self._owned[table]
 
     async def start(self, takes_over: bool) -> None:
-        """``takes_over``: a daemon has run since the boot, and its tables carry traffic. Raises OSError."""
+        """Remove the stale tables. Raises OSError.
+
+        ``takes_over``: another daemon has run since the boot, so the existing tables are inherited.
+        """
         if takes_over:
             self._inherited = await asyncio.to_thread(_present, [Lifetime.WHILE_WANTED])
         await asyncio.to_thread(self._remove_stale)
@@ -91,7 +103,10 @@ class OwnTables:
         return found
 
     async def differences(self, complete: bool) -> list[Difference]:
-        """Only a ``complete`` check reads the tables, because the kernel announces each change."""
+        """The changed and the stale tables.
+
+        Only a ``complete`` check reads the tables. That is enough, because the kernel announces each change.
+        """
         found = await self.changed(complete)
         remove = partial(asyncio.to_thread, self._remove_stale)
         stale = await asyncio.to_thread(self._stale) if complete else ()
@@ -111,9 +126,9 @@ class OwnTables:
             self._owned.get(table, OwnedTable(table)).remove(if_unused=True)
 
 
-@lru_cache(256)  # it is asked for each chain of the host
+@lru_cache(256)  # this is called for each chain on the host
 def lifetime_of(table: Table) -> Lifetime | None:
-    """None if the table is not tulle's."""
+    """The declared lifetime of a table; None if the table is not tulle's."""
     same_family = (declared for declared in DECLARED if declared.family == table.family)
     return next((DECLARED[each] for each in same_family if fnmatchcase(table.name, each.name)), None)
 

@@ -1,8 +1,7 @@
-"""Builds the nftables table that marks the packets which VPN clients may exchange with their container
-networks.
+"""Builds the nftables table of a VPN endpoint, which limits each VPN client to its container network.
 
-The rules for the WireGuard device drop all other packets (``wireguard_rules``). WireGuard itself checks the
-source address of each client. The chains are:
+The table marks the packets that are allowed, and ``wireguard_rules`` drops the unmarked ones. WireGuard
+itself checks the source address of each client. The chains are:
 
 - ``passing`` gives the marks: ``PUBLISHED`` lets a packet be forwarded, and ``FOR_HOST`` lets it reach DNS.
 - ``arriving`` calls ``passing`` for each packet.
@@ -12,9 +11,9 @@ source address of each client. The chains are:
 Except for these queries, connections are not tracked. So no NAT rule changes their addresses, and they
 survive when a client fails over to another host as its VPN endpoint.
 
-Subnets can overlap, so a container's network is recognized by its MAC address. On an isolated network, that
-begins with ``PREFIX`` and the network number. All MAC addresses without ``PREFIX`` belong to the shared
-network.
+Subnets can overlap, so a container's network is recognized by its MAC address. On an isolated network, the
+MAC address begins with ``PREFIX`` and the network number. All MAC addresses without ``PREFIX`` belong to the
+shared network.
 """
 
 from collections.abc import Collection, Mapping, Sequence
@@ -50,10 +49,10 @@ _DNS = 53
 
 
 class Segment(NamedTuple):
-    """What a group of clients may reach: ``subnet`` on the network with this number.
+    """What a group of clients may reach: ``subnet`` on the container network with this ``number``.
 
-    ``others``: the overlapping ranges of other networks. Clients may not send to them, because the host
-    reaches its containers on all networks.
+    ``others``: the overlapping ranges of other networks. They must be excluded, because the host reaches its
+    containers on all networks, and would deliver a client's packets there too.
     """
 
     number: int
@@ -62,14 +61,20 @@ class Segment(NamedTuple):
 
 
 def dns_address(subnet: IPv4Network) -> IPv4Address:
-    """Where clients find the DNS server. No container has this address, and it needs no further route."""
+    """The DNS server's address for the clients of a subnet.
+
+    No container has the subnet's first address, and clients need no further route for it.
+    """
     return subnet.network_address
 
 
 def table(
     clients: Mapping[Segment, Collection[IPv4Address]], device: str, bridge: str, dns: tuple[str, int] | None
 ) -> list[nft.Command]:
-    """The commands that replace the table; without clients, there is none. ``dns``: the DNS server."""
+    """The commands that replace the table; empty without clients.
+
+    ``device``: the WireGuard device. ``dns``: the address and port of the daemon's DNS server, if it has one.
+    """
     rules = [
         rule for segment in sorted(clients) for rule in _rules(segment, clients[segment], device, bridge, dns)
     ]
@@ -131,14 +136,20 @@ def _passing(
 
 
 def sent_on_isolated_network() -> Expression:
-    """Match frames of any network but the shared one. That network has one MAC address with ``PREFIX`` too,
-    with the number 0: other hosts forward the packets of their external clients from it."""
+    """Match the frames of all isolated networks, by their source MAC address.
+
+    The range leaves out network number 0. The shared network has one such address with ``PREFIX``: other
+    hosts use it as the source when they forward the packets of their external clients.
+    """
     first, last = (PREFIX + rest for rest in (b"\0\1\0\0", b"\xff" * 4))
     return match(field("ether", "saddr"), {"range": [first.hex(":"), last.hex(":")]})
 
 
 def sent_on(network: int) -> Expression:
-    """Match frames of this network. Containers of others can forge its addresses, but not its number."""
+    """Match the frames of the network with this number, by their source MAC address.
+
+    A container on another network can forge this network's IP addresses, but not its number.
+    """
     start = PREFIX + network.to_bytes(2, "big") if network else PREFIX
     mask, value = (prefix.ljust(6, b"\0").hex(":") for prefix in (b"\xff" * len(start), start))
     # The shared network has no prefix of its own: its frames are those that do not begin with PREFIX.

@@ -1,14 +1,17 @@
 """The nftables rules for the WireGuard device: they keep unencrypted frames from leaving the host, and let
 WireGuard share the mesh's UDP port.
 
-Tunnelled frames to addresses inside WireGuard are not encrypted yet. They may only leave through the
-WireGuard device, even while no daemon runs. Other packets to these addresses are not tulle's: some clouds use
-them for hosts.
+Each host has an address inside WireGuard, in the range ``INSIDE``. A VXLAN packet to such an address is not
+encrypted yet, so it may only leave through the WireGuard device, even while no daemon runs. Other packets to
+that range are left alone, because some clouds use it for their hosts.
 
 WireGuard shares the mesh's UDP port with the sleeve, so that firewalls and NAT routers see one connection.
-Its messages begin with a byte from 1 to 4 and three zeros. Datagrams of the sleeve begin with a random number
-or the name of a Weave Net peer, which may look the same, so length and fixed parts are checked too. The port
-is translated after all other packet filters for incoming packets, and before them for outgoing ones.
+The device really listens on ``PORT_OFFSET`` above that port, and the rules rewrite the port: after all other
+packet filters for incoming packets, and before them for outgoing ones.
+
+The rules recognize WireGuard's messages by their start: a byte from 1 to 4, and three zeros. A datagram of
+the sleeve begins with a random number or a Weave Net peer's ID, which may look the same, so the rules also
+check a message's length and fixed parts.
 
 A ``Rule`` is (chain, comment, expressions); ``ruleset`` defines the chains.
 """
@@ -43,13 +46,14 @@ _MESSAGES = {
     "answer": (2, 92, (76, 16)),
     "cookie": (3, 64, None),
 }
-"""WireGuard's messages: first byte, length if it is fixed, and a part that is zero (offset and length). This
-part is the upper half of the packet counter, or the cookie of a response, which is almost never used.
+"""For each WireGuard message: its first byte, its length if that is fixed, and the (offset, length) of a part
+that is zero. In a data message, that part is the upper half of the packet counter. In a handshake response,
+it is the cookie, which is almost never used.
 """
 
 
 def client_rules(device: str, bridge: str) -> list[Rule]:
-    """Accept the VPN clients' packets that ``vpn`` has marked. These rules precede the device's others."""
+    """Accept the VPN clients' packets that ``vpn`` has marked. Put these rules before ``wireguard_rules``."""
     passing = [marks.has(marks.PACKET, marks.PUBLISHED), marks.give(marks.PACKET, marks.ROUTED), ACCEPT]
     arriving = match(meta("iifname"), device)
     return [
@@ -60,7 +64,7 @@ def client_rules(device: str, bridge: str) -> list[Rule]:
 
 
 def wireguard_rules(device: str, mesh_port: int) -> list[Rule]:
-    """All rules for this WireGuard device except ``source_port_rule``; none if it is ""."""
+    """All rules for this WireGuard device except ``source_port_rule``; none if ``device`` is ""."""
     return [*_no_plaintext(device, mesh_port + 1), *_shared_port(mesh_port)] if device else []
 
 
@@ -90,17 +94,19 @@ def _no_plaintext(device: str, tunnel_port: int) -> list[Rule]:
 
 
 def _unbind() -> list[Expression]:
-    """Restore the destination before other firewalls see it, since they may drop or log multicast.
+    """Change a destination in ``_BOUND`` back to ``INSIDE``, since other firewalls may drop or log multicast.
 
-    The packet keeps its route. If another chain reroutes it, this same table keeps it from leaving.
+    The packet keeps its route through the WireGuard device. If another chain reroutes it, the drop rules of
+    ``_no_plaintext`` keep it from leaving unencrypted.
     """
     destination = field("ip", "daddr")
-    # The XOR mask between the two.
+    # XOR with this value turns one prefix into the other.
     flipped = IPv4Address(int(_BOUND.network_address) ^ int(INSIDE.network_address))
     return [match(destination, prefix(_BOUND)), put(destination, {"^": [destination, str(flipped)]})]
 
 
 def _shared_port(mesh_port: int) -> list[Rule]:
+    """Redirect WireGuard's messages from the mesh port to the device's port, and block direct access."""
     own_port = mesh_port + PORT_OFFSET
     destination = field("udp", "dport")
     rules = [("input", "WireGuard by the mesh port alone", [match(destination, own_port), DROP])]
@@ -111,9 +117,12 @@ def _shared_port(mesh_port: int) -> list[Rule]:
 
 
 def message_forms(reserved: int = 3) -> dict[str, list[Expression]]:
-    """The conditions for each kind of message whose first ``reserved`` bytes after the type are zero.
+    """The conditions that recognize each kind of WireGuard message, by the kind's name.
 
-    GRO may have appended shorter data messages. Then the next message shows where the first one ends.
+    ``reserved``: how many of the three reserved bytes after the type must be zero.
+
+    A message of a fixed length has a second form, "... and data", because GRO may have appended shorter data
+    messages to its datagram. That form checks that a data message begins where the first one ends.
     """
 
     def begins(offset: int, kind: int) -> Expression:
@@ -137,10 +146,15 @@ def rewriting(
     changes: Sequence[Expression],
     *then: Expression,
 ) -> list[Rule]:
-    """Two rules that change received datagrams. The first is for a checksum of 0, which means none (RFC 768),
-    and which the kernel would update: see ``nft_payload_csum_inet`` in Linux 6.12's
-    net/netfilter/nft_payload.c. The second rule must not change a datagram again. So either ``changes``
-    makes the ``conditions`` false, or ``then`` ends the chain."""
+    """Two rules that apply ``changes`` to the received datagrams that meet the ``conditions``.
+
+    The first rule is for a UDP checksum of 0, and sets it back to 0. That value means "no checksum" (RFC
+    768), but the kernel would update it like any other (``nft_payload_csum_inet`` in Linux 6.12's
+    net/netfilter/nft_payload.c).
+
+    The second rule is for all other datagrams, and must not change one again. So either ``changes`` must make
+    the ``conditions`` false, or the final statements in ``then`` must end the chain.
+    """
     checksum = field("udp", "checksum")
     without_checksum = [match(checksum, 0), *conditions, *changes, put(checksum, 0), *then]
     return [
@@ -150,5 +164,5 @@ def rewriting(
 
 
 def datagram_bytes(offset: int, length: int) -> Expression:
-    """These bytes of a datagram."""
+    """The expression for ``length`` bytes of a UDP payload, from ``offset`` on."""
     return transport(8 * (_UDP_HEADER + offset), 8 * length)
