@@ -5,7 +5,7 @@ routed before the DNAT is undone. Its source is still the container's address, s
 
 This module therefore gives each affected host address a number. An nftables table puts the number of the
 address that the client connected to into the reply's mark, between the prerouting and forward hooks. Each
-routing rule gets a *copy* that matches this mark instead of the source. The table and the copies work while
+routing rule gets a copy that matches this mark instead of the source. The table and the copies work while
 no daemon runs.
 """
 

@@ -7,7 +7,7 @@ Even bridged traffic between containers needs accept rules. The IP chains see it
 ``bridge-nf-call-iptables`` is on, which Docker sets, and the chains of ebtables (family bridge) always see
 it.
 
-An *xt* match is an iptables extension, such as `-m mark`, inside an nftables rule. A *native* match uses only
+An *xt* match is an iptables extension, such as `-m mark`, inside an nftables rule. A "native" match uses only
 nftables' own expressions.
 """
 

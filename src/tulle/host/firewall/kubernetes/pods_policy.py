@@ -1,7 +1,7 @@
 """Writes a Kubernetes node's network policies to nftables, where they are enforced even without the daemon.
 
 The input is a compiled ``Ruleset``. A pod is *isolated* in a direction if a policy for that direction selects
-it, and is then that policy's *subject*. A policy's *peers* are the other ends that it allows.
+it, and is then that policy's *subject*. A policy's "peers" are the other ends that it allows.
 
 The table ``inet tulle-pods`` checks new connections after kube-proxy has replaced the address of a Service.
 Packets that the node itself sends are not checked, as Kubernetes requires. An isolated pod's packet passes:
