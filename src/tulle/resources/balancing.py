@@ -1,8 +1,9 @@
 """Divides the connections of a published port among its backends, in the same way on all hosts.
 
-The kernel hashes each connection to a share (a hash bucket), and each share belongs to one backend. A few
-backends divide ``SHARES`` by rendezvous hashing. For many that would be uneven, so there are more shares, and
-the backends take turns in choosing them (``_dealt``).
+The kernel hashes each connection to a *share* (a hash bucket), and each share belongs to one backend.
+``hash_buckets`` assigns the shares. Up to 32 backends divide 256 shares by rendezvous hashing. With more
+backends, that would be uneven. So the shares are split into smaller ones, and the backends take turns in
+choosing them (``_dealt``).
 """
 
 import hashlib
@@ -16,13 +17,17 @@ from tulle.resources.published_ports import Backend
 SHARES = 256
 """More shares balance more evenly, but take longer to assign. All hosts must use the same number."""
 MIN_SHARES_EACH = 8
-"""If the backends would have fewer on average, the shares are split, and dealt out in equal numbers."""
+"""If a backend would get fewer shares on average, the shares are split and dealt out in equal numbers."""
 
 Buckets = Mapping[Backend, Sequence[int]]
+"""The numbers of each backend's shares."""
 
 
 def share_count(backends: int) -> int:
-    """The modulus of the hash. The kernel scales the hash, so doubling this splits each share in two."""
+    """The number of shares for this many backends.
+
+    The kernel scales the hash to this number, so doubling it splits share n into the shares 2n and 2n + 1.
+    """
     count = SHARES
     while count < MIN_SHARES_EACH * backends:
         count *= 2
@@ -35,7 +40,7 @@ def _rendezvous(targets: frozenset[Backend], by_address: bool) -> Buckets:
     only its own shares move to others.
     """
     chosen = sorted(targets)
-    if len(chosen) == 1:  # as for thousands of ports of one container
+    if len(chosen) == 1:  # skip the hashing: one container may have thousands of ports
         return {chosen[0]: list(range(SHARES))}
     weights = [_hashes(_seed(target, by_address), SHARES) for target in chosen]
     found: dict[Backend, list[int]] = {target: [] for target in chosen}
@@ -48,8 +53,8 @@ def _rendezvous(targets: frozenset[Backend], by_address: bool) -> Buckets:
 @lru_cache(16)
 def _dealt(targets: frozenset[Backend], by_address: bool) -> Buckets:
     """As in Maglev, the backends take turns in choosing the free share that they prefer."""
-    # ``__wrapped__`` bypasses the cache.
-    count, unsplit = share_count(len(targets)), _rendezvous.__wrapped__(targets, by_address)
+    count = share_count(len(targets))
+    unsplit = _rendezvous.__wrapped__(targets, by_address)  # ``__wrapped__`` bypasses the cache
     preferences = {
         target: _preferences(_seed(target, by_address), unsplit.get(target, ()), count)
         for target in sorted(targets)
@@ -67,7 +72,7 @@ def hash_buckets(targets: frozenset[Backend], by_address: bool = False) -> Bucke
     """The shares of each backend.
 
     ``by_address``: hash only a backend's address, so that a container gets the same shares on all its
-    ports. Otherwise its port is hashed too. All hosts must compute the same.
+    ports. Otherwise its port is hashed too. All hosts must compute the same shares.
     """
     divide = _rendezvous if share_count(len(targets)) == SHARES else _dealt
     return divide(targets, by_address)
@@ -76,8 +81,8 @@ def hash_buckets(targets: frozenset[Backend], by_address: bool = False) -> Bucke
 def _preferences(seed: str, unsplit: Sequence[int], count: int) -> Iterator[int]:
     """The shares that a backend wants, best first and without end, out of ``count`` shares.
 
-    ``unsplit``: what rendezvous hashing gives it out of ``SHARES``. Their parts come first, so that most
-    clients keep their backend when shares are split. Pseudo-random shares follow.
+    ``unsplit``: the shares that rendezvous hashing gives the backend out of ``SHARES``. The parts into which
+    these shares are split come first, so that most clients keep their backend. Pseudo-random shares follow.
     """
     parts = count // SHARES
     for number in unsplit:

@@ -1,13 +1,19 @@
 """The gossip channel for cluster-wide settings: published ports, egress gateways, VPN clients and drains.
 
-An entry never changes, and has a unique id. Removing it leaves only the id as a tombstone, so a host that was
-away cannot bring it back. If both sides of a partition create the same setting, there are two entries.
-Removing a setting removes all its entries. Invalid entries are left out, whichever host sends them.
+Each setting is gossiped as an entry: a unique id, and the encoded setting as its *body*. An entry never
+changes. Its removal leaves the id as a tombstone, so a host that was away cannot bring the entry back. If
+both sides of a partition create the same setting, there are two entries, and removing the setting removes
+both. Invalid entries are dropped, whichever host sends them.
 
-A command's changes are staged until they are on disk: other hosts hear nothing of them, and a failed write
-drops them. So call ``add`` and ``remove``, and then ``NodeRunner.saved`` with no ``await`` between them: the
-changes take effect together, or ``saved`` raises and none does. ``node.write_ahead`` writes the
-``staged_records``. Changes from other hosts apply immediately, and are saved afterwards (``collect``).
+A change by a command on this host must be on disk before other hosts learn of it:
+
+1. The command calls ``add`` and ``remove``, which only *stage* the changes. It then calls
+   ``NodeRunner.saved``, with no ``await`` before that, so that all its changes are in one write.
+2. ``node.write_ahead`` writes the ``staged_records``, and passes the result to ``written``.
+3. After a successful write, the changes are applied and gossiped. After a failed write, they are all dropped,
+   and ``saved`` raises.
+
+Changes from other hosts apply immediately, and are saved afterwards (``collect``).
 """
 
 from collections.abc import Iterable, Sequence
@@ -56,7 +62,7 @@ class PublishedPort(msgspec.Struct, frozen=True, tag="port", array_like=True, or
 
 
 class ExtendedPort(PublishedPort, frozen=True, tag="extended-port"):
-    """A published port with a range, an address or affinity: see ``published_ports.Port``."""
+    """A published port with a range, an address or affinity: see ``port_forms.Port``."""
 
     size: int = 1
     address: str = ""
@@ -64,10 +70,11 @@ class ExtendedPort(PublishedPort, frozen=True, tag="extended-port"):
 
 
 class Gateway(msgspec.Struct, frozen=True, tag="gateway", array_like=True, order=True, dict=True):
-    """Containers of all hosts reach these addresses through the first of these hosts that works.
+    """An egress gateway: the containers of all hosts reach a subnet through the first working host in a list.
 
     ``prefix`` is the destination subnet, and ``hosts`` are peer IDs. ``network``: the name of an isolated
-    network, "" for the shared network. ``check``: the address that the hosts ping; "": none.
+    network, "" for the shared network. ``check``: the address that the hosts ping as a health check;
+    "" for none.
     """
 
     prefix: str
@@ -86,15 +93,15 @@ class Gateway(msgspec.Struct, frozen=True, tag="gateway", array_like=True, order
         return f"from {self.network or 'the shared network'} to {shown(self.subnet)}"
 
     def subject(self, host: PeerName) -> str:
-        """The subject of the report from one of its hosts; see ``gateway_reports``."""
+        """The key under which one of the gateway's hosts reports its health in ``gateway_reports``."""
         return f"gateway {host} {self.prefix} {self.network}"
 
 
 class Drain(msgspec.Struct, frozen=True, tag="drain", array_like=True, order=True):
     """The host with this peer ID gets no new connections as backend or gateway.
 
-    ``nickname`` is its host name, shown while it is off. ``for_shutdown``: it ends when that host is off, or
-    starts again.
+    ``nickname`` is its host name, which is shown while the host is off. With ``for_shutdown``, the drain ends
+    by itself when the host has gone down or its daemon has restarted.
     """
 
     host: int
@@ -106,7 +113,7 @@ Setting = PublishedPort | ExtendedPort | Gateway | Client | Drain
 
 
 class _Message(NamedTuple):
-    """Pairs of an id and a *body*, the encoded setting. An empty body means that it was removed."""
+    """Pairs of an id and a body. An empty body means that the setting was removed."""
 
     entries: Sequence[tuple[bytes, bytes]] = ()
 
@@ -133,7 +140,7 @@ class SettingsChannel:
         self.outbox: list[Outgoing] = []
         self.generation = 0  # increases with each change
         self._bodies: dict[bytes, bytes] = {}
-        """The encoded settings by id, including a later version's settings, which ``_decoded`` lacks."""
+        """The encoded settings by id, even those of a later tulle version, which ``_decoded`` lacks."""
         self._decoded: dict[bytes, Setting] = {}
         self._sorted: Sequence[Setting] | None = None  # the cache of ``all``
         self._removed: dict[bytes, None] = {}  # the tombstones
@@ -159,7 +166,7 @@ class SettingsChannel:
         return [setting for setting in self.all() if isinstance(setting, kind)]
 
     def add(self, ident: bytes, setting: Setting) -> None:
-        """Set this on all hosts; ``ident`` is random, or a VPN client's digest. Raises UserError."""
+        """Add a setting on all hosts. ``ident`` is random, or a VPN client's digest. Raises UserError."""
         check(setting)
         if ident in self._removed:
             # Only a client's id, which is not random, can occur again.
@@ -170,7 +177,7 @@ class SettingsChannel:
             self._change({ident: msgspec.msgpack.encode(setting)})
 
     def remove(self, setting: Setting) -> None:
-        """Remove this from all hosts."""
+        """Remove a setting from all hosts."""
         if idents := [ident for ident, known in self._current().items() if known == setting]:
             self._change(dict.fromkeys(idents, b""))
 
@@ -183,7 +190,7 @@ class SettingsChannel:
         return [Save(KIND, ident.hex(), body) for ident, body in changes.bodies.items()]
 
     def written(self, error: StorageError | None) -> None:
-        """Apply the changes whose write has succeeded, or drop them and all that were staged after them."""
+        """Apply the changes that were just written. After an ``error``, drop all staged changes instead."""
         if error is not None:
             for changes in self.staged:
                 changes.error = error
@@ -252,7 +259,7 @@ class SettingsChannel:
     def _store(self, ident: bytes, body: bytes) -> bool:
         """Store an entry, or its removal (an empty ``body``). Returns whether that was new.
 
-        If two entries have the same id, the greater entry wins on all hosts.
+        If two entries have the same id, the body that sorts last wins on all hosts.
         """
         if ident in self._removed:
             return False
@@ -276,7 +283,7 @@ class SettingsChannel:
 
 
 def _is_plausible(ident: bytes, body: bytes) -> bool:
-    """Whether an entry may be stored: a valid setting, a later version's, or a removal."""
+    """Whether an entry may be stored: a valid setting, a setting of a later tulle version, or a removal."""
     if len(body) > _MAX_SETTING_SIZE:
         return False
     try:
@@ -288,7 +295,7 @@ def _is_plausible(ident: bytes, body: bytes) -> bool:
 
 @lru_cache(MAX_SETTINGS)  # settings arrive repeatedly, and signatures are slow to verify
 def _decode(body: bytes) -> Setting | None:
-    """The setting with this encoding; None if only a later version knows it. Raises BadMessage."""
+    """Decode a body. None for a removal, and for a setting of a later tulle version. Raises BadMessage."""
     if not body:
         return None
     try:

@@ -9,14 +9,16 @@ Subnet = IPv4Network | IPv6Network
 Address = IPv4Address | IPv6Address
 
 INTERNET = IPv6Network("::/0")
-"""Includes IPv4, whose addresses are mapped into it. So neither version can bypass the gateway."""
+"""Stands for all IPv6 and all IPv4 addresses, so neither IP version can bypass a gateway to the internet."""
 _MAPPED = IPv6Network("::ffff:0:0/96")
 _LINK_LOCAL = (IPv4Network("169.254.0.0/16"), IPv6Network("fe80::/10"))
 _ON_THE_INTERNET = (IPv4Address("192.0.2.1"), IPv6Address("2001:db8::1"))
 
 
 class RouteFailure(StrEnum):
-    """The results of a gateway's check after which its packets would leave by another route, or not at all.
+    """The failures of a gateway host's route to the subnet. "It" in the texts is that host.
+
+    After each of these failures, packets would leave the host by another route, or not at all.
 
     Hosts gossip these values and compare them, so they are part of the protocol and must not change.
     """
@@ -27,7 +29,7 @@ class RouteFailure(StrEnum):
 
 
 def parse_outside(text: str) -> Subnet:
-    """A subnet that can have a gateway. "internet" and 0.0.0.0/0 are ``INTERNET``. Raises UserError."""
+    """Parse a gateway's destination subnet. "internet" and 0.0.0.0/0 give ``INTERNET``. Raises UserError."""
     if text == "internet":
         return INTERNET
     try:
@@ -71,7 +73,7 @@ def contains(outer: Subnet, inner: Subnet) -> bool:
 
 
 def examples(subnet: Subnet) -> tuple[Address, ...]:
-    """An address in the subnet for each of its IP versions, to look up routes with."""
+    """Sample addresses with which to look up the route to a subnet: one for each of its IP versions."""
     return _ON_THE_INTERNET if subnet == INTERNET else (subnet[subnet.num_addresses // 2],)
 
 

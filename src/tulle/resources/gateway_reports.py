@@ -1,8 +1,8 @@
 """The gossip channel for what gateways observe: whether their uplink works, and where each VPN client is.
 
 A *subject* is a string that identifies one host of an egress gateway, or one VPN client. Each subject has
-one report, and the higher version wins. Nothing is saved to disk: gateways compare the reports with what
-they see, and correct them.
+one report, and the higher version wins. Nothing is saved to disk: a gateway compares the reports with its own
+observations, and publishes a new report if they differ.
 """
 
 from collections.abc import Container, Sequence
@@ -17,9 +17,9 @@ from tulle.mesh.peername import PeerName
 
 FORMAT = 1
 MAX_REPORTS = 8192
-"""The limit for reports; more are ignored."""
+"""The limit for the number of subjects. Reports about further subjects are ignored."""
 _MAX_TEXT_LENGTH = 400
-"""Characters of a subject, and of a problem."""
+"""The limit for a subject and for a problem, in characters."""
 
 
 class Report(NamedTuple):
@@ -53,7 +53,7 @@ class GatewayReports:
         self.outbox.append(Broadcast(frozenset((subject,))))
 
     def keep_only(self, subjects: Container[str]) -> None:
-        """Forget the reports about what was removed. All hosts do the same, so nothing is sent."""
+        """Forget the reports about removed gateways and clients. All hosts do that, so nothing is sent."""
         self._reports = {subject: report for subject, report in self._reports.items() if subject in subjects}
 
     # -- the channel
@@ -69,8 +69,8 @@ class GatewayReports:
         """Merge the reports that another host knows. Raises BadMessage."""
         message: _Message = unpack(payload, FORMAT, _Message, "gateways") or _Message()
         fresh = frozenset(subject for subject, report in message.reports if self._store(subject, report))
-        # The subjects that the sender knows too, and those whose report was new here.
-        return Merged(frozenset(subject for subject, _ in message.reports if subject in self._reports), fresh)
+        received = frozenset(subject for subject, _ in message.reports if subject in self._reports)
+        return Merged(received, fresh)
 
     def receive(self, dialect: str, payload: bytes, src: PeerName, now: Instant) -> None:
         """Ignored: this channel has no messages to single peers."""

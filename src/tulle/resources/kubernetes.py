@@ -17,8 +17,11 @@ class _Fields(Struct, rename="camel", frozen=True, gc=False):
 
 
 class Annotations(_Fields, frozen=True):
-    """``mirror``: the UID that kubelet uses for a static pod. ``peer_address``: where other nodes reach a
-    node. ``weave_peers``: Weave Net's list of its nodes."""
+    """The annotations that tulle reads, on objects of any kind.
+
+    ``mirror``: the UID that kubelet uses for a static pod. ``peer_address``: where other nodes reach a node.
+    ``weave_peers``: Weave Net's list of its nodes.
+    """
 
     mirror: str = field(name="kubernetes.io/config.mirror", default="")
     peer_address: str = field(name="tulle/peer-address", default="")
@@ -51,7 +54,7 @@ class VersionedMetadata(Metadata, frozen=True):
 
 
 class KeyValues(Object, frozen=True, kw_only=True):
-    """A ConfigMap, or a Secret, whose values are in Base64."""
+    """A ConfigMap or a Secret. The values of a Secret are in Base64."""
 
     metadata: VersionedMetadata = field(default_factory=VersionedMetadata)
     data: dict[str, str] = {}
@@ -166,7 +169,10 @@ class Pod(Object, frozen=True):
 
     @property
     def addresses(self) -> tuple[str, ...]:
-        """Its addresses on the pod network. A pod that has exited still lists addresses that are free."""
+        """The pod's addresses on the pod network.
+
+        Empty after the pod has exited: its status still lists the addresses, but they are free.
+        """
         if self.spec.host_network or self.status.phase in ("Succeeded", "Failed"):
             return ()
         return tuple(address.ip for address in self.status.addresses)
@@ -261,7 +267,7 @@ class Node(Object, frozen=True):
 
     @property
     def peer_address(self) -> str:
-        """Where other nodes connect to it; "" if it has no address yet, or cannot run tulle."""
+        """Where other nodes connect to this node; "" if it has no address yet, or cannot run tulle."""
         if not self.runs_linux:
             return ""
         if self.metadata.annotations.peer_address:

@@ -6,11 +6,17 @@ _COMMENT = re.compile(r"(?<![^\s,])#.*")
 
 
 def without_comments(text: str) -> str:
-    """YAML keeps the comments in a block scalar. As in YAML, a ``#`` inside a word begins none."""
+    """Remove the ``#`` comments from a label's value, because YAML leaves them in a block scalar.
+
+    As in YAML, a ``#`` inside a word does not start a comment.
+    """
     return _COMMENT.sub("", text)
 
 
 def split_entries(text: str) -> list[str]:
-    """Commas or spaces separate the entries. Compose's form ``- key="value"`` keeps the quotation marks."""
+    """Split a label's value at commas and spaces.
+
+    Quotation marks are stripped, because Compose leaves them in the value of ``- key="value"``.
+    """
     words = (word.strip("\"'") for word in without_comments(text).replace(",", " ").split())
     return list(filter(None, words))

@@ -2,7 +2,8 @@
 
 Runtimes merge the labels of the image into the container's labels. Inherited labels are ignored: pulling an
 image must not publish a port or open a container. A label with the image's value is treated as inherited.
-Only an inherited ``tulle.allow`` applies, where it restricts (``features/policy/effective_rules.py``).
+The one exception is an inherited ``tulle.allow``. It applies on networks without default deny, where it can
+only restrict access (``features/policy/effective_rules.py``).
 """
 
 import re
@@ -20,7 +21,7 @@ from tulle.resources.traefik_constraints import LABEL as CONSTRAINTS
 REPLICATED = "tulle.replicated"
 """Says that a service with ``container_name`` or a writable volume is meant to run on several hosts."""
 SINGLE_ADDRESS = "tulle.single-address"
-"""Says that the container gets one random address per DNS answer, because it would sort several."""
+"""Asks for one random address per DNS answer, for a client that sorts addresses and so defeats balancing."""
 HOSTS = "tulle.hosts"
 """Lists the hosts on which a Compose service runs (``containers/host_label.py``)."""
 KNOWN = (ALLOW, HOSTS, PUBLISH, REPLICATED, SINGLE_ADDRESS, CONSTRAINTS)
@@ -33,21 +34,25 @@ _KAMAL = "service"
 _PREFIX = "tulle"
 _YES, _NO = ("true", "yes", "on", "1", ""), ("false", "no", "off", "0")
 _SWITCH = dict.fromkeys(_YES, True) | dict.fromkeys(_NO, False)
-_TYPO, _RESEMBLES = 0.88, 0.6
-"""Minimum similarities (0 to 1): of a mistyped key to a known label, and of its last part to "allow"."""
+_TYPO = 0.88
+"""A key is taken for a typo of a known label if their similarity (0 to 1) is at least this."""
+_RESEMBLES = 0.6
+"""The same threshold for the last part of a key and the word "allow"."""
 
 
 class Labels(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """The labels of one container for tulle and Traefik, by origin.
 
-    ``own`` were set by the user and apply. ``inherited`` come from the image. ``undecided`` may be either:
-    the image was not read yet (``pending``), or ``error`` says why it cannot be. An error without any
-    undecided label means that the container's labels could not be read at all.
+    ``own`` were set by the user and apply. ``inherited`` come from the image. ``undecided`` may have either
+    origin: the image has not been read yet (``pending``), or it cannot be read (``error`` says why). An error
+    without any undecided label means that the container's labels could not be read at all.
 
     ``service`` is the name that all replicas share, ``project`` its Compose project; "" without one.
     ``one_off``: the container was made by ``compose run``, or for a hook such as ``pre_start``.
     ``directory``, ``files`` and ``env_files``: where its Compose project is. ``kamal_service``: the label
-    ``service``, which Kamal sets.
+    ``service``, which the deployment tool Kamal sets.
+
+    The methods take ``merged``: all labels that the runtime shows for the container, including the image's.
     """
 
     own: Mapping[str, str] = {}
@@ -65,7 +70,10 @@ class Labels(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
     @classmethod
     def unread(cls, merged: Mapping[str, str]) -> Labels:
-        """The labels before the image is read. It need not be, unless a label could matter to tulle."""
+        """The labels before the image is read.
+
+        If no label could matter to tulle, the result is already ``decided``, and the image need not be read.
+        """
         declared = _declarations(merged)
         if not declared and not any(key.startswith((_COMPOSE, _SWARM)) for key in merged):
             return cls(kamal_service=merged.get(_KAMAL, ""))
@@ -73,8 +81,10 @@ class Labels(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
     @classmethod
     def without_image(cls, merged: Mapping[str, str], error: str) -> Labels:
-        """The image cannot be read, so no label applies. That is an error only if a label was meant to
-        apply."""
+        """The labels of a container whose image cannot be read: none of them applies.
+
+        The ``error`` is kept only if the container has a label for tulle or Traefik.
+        """
         declared = _declarations(merged)
         return cls(undecided=declared, error=error if declared else "")
 
@@ -82,8 +92,8 @@ class Labels(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     def of(cls, merged: Mapping[str, str], of_image: Iterable[tuple[str, str]]) -> Labels:
         """Separate the labels that a runtime shows from the image's labels.
 
-        Compose also writes the service into the images that it builds. So the service applies if any Compose
-        label is the container's own.
+        Compose also writes the service label into the images that it builds, so that label can look
+        inherited. It therefore applies if any Compose label is the container's own.
         """
         image = set(map(_comparable, of_image))
         own = {key: value for key, value in merged.items() if _comparable((key, value)) not in image}
@@ -103,18 +113,18 @@ class Labels(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         return labels
 
     def with_directory(self, merged: Mapping[str, str]) -> Labels:
-        """Add the project's directory, which the labels that 0.15 has stored lack."""
+        """Add the Compose project's directory and files. Also completes the labels that tulle 0.15 stored."""
         directory, files = (merged.get(f"{PROJECT}.{key}", "") for key in ("working_dir", "config_files"))
         env_files = merged.get(f"{PROJECT}.environment_file", "")
         return msgspec.structs.replace(self, directory=directory, files=files, env_files=env_files)
 
     def is_on(self, key: str) -> bool | None:
-        """The value of an own label that is true or false; None if it is invalid."""
+        """The value of a boolean label in ``own``: False if it is missing, None if it is invalid."""
         return _SWITCH.get(self.own.get(key, "false").strip().lower())
 
     @property
     def decided(self) -> bool:
-        """Whether the origin of all labels is known. It never changes afterwards."""
+        """Whether the origin of all labels is known. From then on, the labels never change."""
         return not self.pending and not self.error
 
     @property
@@ -155,11 +165,15 @@ def _declarations(labels: Mapping[str, str]) -> dict[str, str]:
 
 
 def _first_word(key: str) -> str:
-    """In a Compose list, ``- "tulle.allow: web"`` and ``- tulle.allow = web`` make keys with more text."""
+    """A key in lower case, without the extra text that a mistake in a Compose file leaves in it.
+
+    For example, the list items ``- "tulle.allow: web"`` and ``- tulle.allow = web`` both give "tulle.allow".
+    """
     return re.split(r"[:=]", key[:80].lower(), maxsplit=1)[0].strip(" \t\"'-")
 
 
 def _last_part(key: str) -> str:
+    """The text after "tulle", or else after the last dot: "alow" for ``tulle_alow`` and ``tule.alow``."""
     word = _first_word(key)
     if word.startswith(_PREFIX):
         return word.removeprefix(_PREFIX).lstrip("._-/ ")

@@ -3,7 +3,7 @@
 A rule names senders: containers by a name, addresses, or ``outside``. ``permits`` turns rules into what the
 kernel compares packets with (``host/bpf/rules.h``).
 
-A sender is outside if its packets enter the container network through a host instead of from a container: a
+A sender is *outside* if its packets enter the container network through a host instead of from a container: a
 host's process, a client of a published port, or a VPN client.
 """
 
@@ -28,11 +28,11 @@ if TYPE_CHECKING:  # the import would make `policy ls`, `port ls` and `network l
 LABEL = "tulle.allow"
 OUTSIDE, NOBODY = "outside", "nobody"
 MAX_RULES_LENGTH = 32_768
-"""Characters of the rules of one container."""
+"""The limit for the text of one container's rules, in characters."""
 MAX_PORTS = 1024
-"""Ports in all rules of one container. Each is an entry in the kernel for each sender."""
+"""The limit for the ports in all rules of one container. Each port takes a kernel entry for each sender."""
 MAX_PERMITS = 16_384
-"""Kernel entries for one endpoint, so that it leaves room for others."""
+"""The limit for the kernel entries of one endpoint, so that room is left for other endpoints."""
 
 ANY, PING, TCP, UDP = 0, 1, 6, 17
 """Numbers of IP protocols."""
@@ -50,8 +50,10 @@ _FORMS = "write web, web:5432, 10.9.0.0/24:53/udp or outside:443"
 
 
 class Rule(NamedTuple):
-    """One allow rule: ``who`` may connect to these ``ports``; without any, to the whole container.
-    ``protocol``: "tcp", "udp", or "" for both.
+    """One allow rule: the sender ``who`` may connect to these ``ports``. Empty ``ports`` allow all traffic.
+
+    ``who``: a container name, an address, a subnet or ``OUTSIDE``. ``protocol``: "tcp", "udp", or "" for
+    both.
     """
 
     who: str
@@ -66,12 +68,12 @@ class Rule(NamedTuple):
 
     @property
     def subnet(self) -> IPv4Network | None:
-        """The addresses, if it names no containers."""
+        """The senders' addresses, if ``who`` is an address or a subnet."""
         return IPv4Network(self.who) if _ADDRESS.match(self.who) else None
 
     @property
     def name(self) -> str:
-        """The name of the containers; "" if it has none."""
+        """The senders' container name; "" if ``who`` is an address, a subnet or ``OUTSIDE``."""
         return "" if self.who == OUTSIDE or _ADDRESS.match(self.who) else self.who
 
     def covers(self, protocol: str, port: int) -> bool:
@@ -83,7 +85,7 @@ Rules = tuple[Rule, ...]
 
 
 class NoPolicy(Enum):
-    """In place of rules: a container accepts every sender on its network. Empty rules accept none."""
+    """Used instead of rules if a container accepts every sender on its network. Empty rules accept none."""
 
     ALLOW_ALL = auto()
 
@@ -94,15 +96,19 @@ ALLOW_ALL: Final = NoPolicy.ALLOW_ALL
 class Permit(NamedTuple):
     """One entry for the kernel: these senders may connect."""
 
-    outside: bool  # their packets come from a host
+    outside: bool  # whether the senders are outside, rather than containers
     protocol: int  # ANY: with all protocols, to all ports
     port: int
-    first: int  # the first address of the senders
+    first: int  # the first address of the senders' subnet
     prefixlen: int
 
 
 class AmbiguousRules(UserError):
-    """Rules that allow more, if read word by word, than the ``narrower`` rules that they seem to say."""
+    """Rules that, read word by word, allow more than their author probably meant.
+
+    ``web,backup:5432`` would give ``web`` all ports. ``narrower`` has the stricter reading, here
+    ``web:5432, backup:5432``.
+    """
 
     def __init__(self, written: str, narrower: Rules, wider: str = "") -> None:
         alternative = f", or {wider!r} for all ports" if wider else ""
@@ -122,8 +128,10 @@ def parse_rules(text: str) -> Rules:
             " single addresses"
         )
     text = ":".join(part.strip() for part in without_comments(text).lower().split(":"))
-    if match := _OUTSIDE_FROM.search(text):  # outside:80 from 198.51.100.0/24
-        before, sources = _parse_list(text[: match.start()])[0], _parse_list(text[match.end() :])[0]
+    if match := _OUTSIDE_FROM.search(text):
+        # "outside:80 from 198.51.100.0/24" probably means "198.51.100.0/24:80".
+        before, _ = _parse_list(text[: match.start()])
+        sources, _ = _parse_list(text[match.end() :])
         outside = _checked(_parse_list(f"{OUTSIDE}{match[1] or ''}")[0])
         narrowed = (_limited_to(source, outside) if not source.ports else [source] for source in sources)
         raise AmbiguousRules(text[match.start() :], _checked([*before, *chain(*narrowed)]))
@@ -134,7 +142,12 @@ def parse_rules(text: str) -> Rules:
 
 
 def _parse_list(text: str) -> tuple[list[Rule], str]:
-    """The rules, and the first word like ``web,backup:5432``. Its senders all get only those ports."""
+    """Returns the rules in a text, and its first ambiguous group; "" if no group is ambiguous.
+
+    A *group* is a part of the text without spaces. It is ambiguous if a sender without ports precedes a
+    sender with ports, as in ``web,backup:5432``. In the returned rules, both senders then get only those
+    ports.
+    """
     for entry in re.split(r"[,\n]", text):
         words = split_entries(entry)
         if len(words) > 1 and (odd := next(filter(_SENTENCE_WORD.fullmatch, words), "")):
@@ -144,7 +157,7 @@ def _parse_list(text: str) -> tuple[list[Rule], str]:
     found: list[Rule] = []
     ambiguous = ""
     for group in text.split():
-        portless: list[Rule] = []  # the senders before the next one with ports
+        portless: list[Rule] = []  # the senders without ports since the last sender with ports
         sharing: list[Rule] = []  # the senders that share the ports of the last rule
         for word in split_entries(group):
             if found and found[-1].ports and not portless and _PORTS.match(word):  # web:80,443
@@ -158,18 +171,19 @@ def _parse_list(text: str) -> tuple[list[Rule], str]:
                 sharing, portless = portless, []
             ambiguous = ambiguous or (group if sharing else "")
             found += [*(rule._replace(who=sender.who) for sender in sharing), rule]
-            if len(found) > MAX_RULES_LENGTH:  # senders times ports
+            if len(found) > MAX_RULES_LENGTH:  # shared ports multiply: each sender gets a rule for each
                 raise UserError(f"the rules name more than {MAX_PORTS} ports; a name alone allows all")
         found += portless
     return found, ambiguous
 
 
 def _limited_to(sender: Rule, others: Iterable[Rule]) -> list[Rule]:
-    """A sender's rules for the ports of other rules."""
+    """Rules that give ``sender`` only the ports of the ``others``."""
     return [rule._replace(who=sender.who) for rule in others]
 
 
 def _checked(found: Iterable[Rule]) -> Rules:
+    """The rules without duplicates. Raises UserError if they have too many ports."""
     rules = tuple(dict.fromkeys(found))
     if (ports := sum(len(rule.ports) for rule in rules)) > MAX_PORTS:
         raise UserError(f"the rules name {ports} ports (limit {MAX_PORTS}); a name alone allows all")
@@ -204,7 +218,7 @@ def _parse_who(who: str, word: str) -> str:
 
 
 def prefixed_addresses(text: str) -> list[IPv4Interface]:
-    """The words such as 192.168.1.1/24 in rules: one address, although the user may have meant the subnet."""
+    """Find words like 192.168.1.1/24 in rules. Each allows one address, but may be meant as the subnet."""
     prefixed = []
     for word in _PREFIXED.findall(text):
         with suppress(ValueError):  # parse_rules explains that
@@ -225,12 +239,12 @@ def admits_outside(rules: Rules | NoPolicy, protocol: str, ports: range) -> bool
 
 
 def is_for_outside(rule: Rule) -> bool:
-    """Whether it admits all external clients, over both IP versions."""
+    """Whether a rule admits all external clients, over both IP versions."""
     return rule.who == OUTSIDE or rule.subnet == _EVERYBODY
 
 
 def restricted_ports(rules: Rules, published: PortRanges) -> PortRanges:
-    """Those of a container's ``ports`` that are not open to all external clients."""
+    """Of the ``published`` ports (Docker's ``ports:``), those that are not open to all external clients."""
     for_all = list(filter(is_for_outside, rules))
     return port_ranges(
         (protocol, port)
@@ -241,7 +255,7 @@ def restricted_ports(rules: Rules, published: PortRanges) -> PortRanges:
 
 
 class Neighbour(NamedTuple):
-    """A container on a network of another driver, and the rules that name it. ``mac`` can be empty."""
+    """A client container on a non-tulle network, and the rules that admit it. ``mac`` can be empty."""
 
     address: str
     mac: str
@@ -249,7 +263,7 @@ class Neighbour(NamedTuple):
 
 
 class OtherAccess(NamedTuple):
-    """Who may connect to a container over its networks of other drivers, which includes its ``ports``.
+    """A container's policy on non-tulle networks, such as Docker's bridge, and on Docker's ``ports:``.
 
     ``loopback_ports`` are bound only to the host's loopback, and need no rule.
     """
@@ -265,12 +279,10 @@ def permits(
     addresses: Callable[[str], Iterable[int]],
     is_outside: Callable[[int], bool] = lambda _: False,
 ) -> tuple[set[Permit], list[Rule]]:
-    """The kernel entries that allow senders to reach an endpoint, and the rules that are left out because of
-    the limit.
+    """Returns the kernel entries for an endpoint's rules, and the rules that exceed ``MAX_PERMITS``.
 
-    ``addresses``: the addresses of the containers with a name on its network. ``is_outside``: whether an
-    address belongs to a VPN client or another sender behind a host. A sender that may use a port may also
-    ping.
+    ``addresses`` resolves a container name on the endpoint's network. ``is_outside`` tells whether an address
+    belongs to a VPN client or another sender behind a host. A sender that may use a port may also ping.
     """
     entries, left_out = set[Permit](), []
     for rule in rules:
@@ -290,8 +302,10 @@ def permits(
 def accepts(
     allowed: Iterable[Permit], outside: bool, sender: IPv4Address | None, protocol: int, port: int
 ) -> bool:
-    """What the kernel decides about a new connection. ``sender`` None: an IPv6 address that tulle did not
-    assign."""
+    """Whether the kernel accepts a new connection, given the entries in ``allowed``.
+
+    ``sender`` is None for an IPv6 address that tulle did not assign.
+    """
     address = int(sender or _EVERYBODY.broadcast_address)
     return any(
         permit.outside == outside
@@ -306,8 +320,8 @@ def _senders(
 ) -> Iterator[tuple[bool, int, int]]:
     """The senders of a rule, each as (is outside, first address, prefix length).
 
-    The network's own addresses match only packets from containers. Other addresses match packets from hosts,
-    and packets from containers only where containers can be routers.
+    An address inside the endpoint's network matches only packets from containers. Any other address matches
+    packets from outside. It also matches packets from containers if the network lets containers be routers.
     """
     if rule.who == OUTSIDE:
         yield True, 0, 0

@@ -1,7 +1,9 @@
 """Finds the containers that ask for a published port, by their label or through a setting.
 
-Ports and projects come from the containers' records, which apply only while they are live
-(``containers.endpoint_index``). A setting (``tulle port add``) finds its containers by their DNS name.
+The ports of a label, and a container's Compose project, come from the container record. A record applies only
+while it is *live*, which means that its container has DNS names (``containers.endpoint_index``).
+
+A setting (``tulle port add``) finds its containers by their DNS name.
 """
 
 from collections.abc import Collection
@@ -21,17 +23,23 @@ from tulle.resources.port_forms import Port
 
 
 class Candidate(NamedTuple):
-    """A container that may serve a port. ``project`` is a DNS label, or "" without a project. It is None
-    while an engine's container has names but no running record, as for a moment after its exit."""
+    """A container that may serve a port.
 
-    origin: PeerName
-    address: int
+    ``project`` is its Compose project as a DNS label, or "" without a project. None means unknown: a Docker
+    or Podman container has DNS names but no running record, as happens for a moment after its exit.
+    """
+
+    origin: PeerName  # the container's host
+    address: int  # IPv4
     project: str | None
     ready: bool
 
 
 class PortCatalog:
-    """A read-only view. Its names are in lower case, and without the cluster's ``domain``."""
+    """A read-only view of the DNS entries and the container records.
+
+    The names that it takes and returns are in lower case, and without the cluster's ``domain``.
+    """
 
     def __init__(self, directory: Directory, endpoints: EndpointIndex, domain: str) -> None:
         self.directory, self._endpoints = directory, endpoints
@@ -51,7 +59,7 @@ class PortCatalog:
         return {port for endpoint in self._endpoints.at(address) for port in endpoint.ports}
 
     def requests(self, port: Port) -> dict[PortRequest, list[Candidate]]:
-        """What labels ask of exactly this port, each request with its containers."""
+        """The requests from labels for exactly this port, each with the containers that make it."""
         found: dict[PortRequest, list[Candidate]] = {}
         suffix = f".{self.domain}."
         for address in self._endpoints.by_port.get(port, ()):
@@ -75,11 +83,14 @@ class PortCatalog:
         return [Candidate(each.origin, each.address, self._project_of(each), each.ready) for each in records]
 
     def _project_of(self, record: Record) -> str | None:
+        """The ``Candidate.project`` of the container with this DNS record."""
         key = Key(record.name, record.origin, record.container, record.address)
         if (endpoint := self._endpoints.of(key)) is not None:
             return _project(endpoint)
-        of_holder = (other.hostname for other in self.directory.at(key.address) if other[1:] == key[1:])
-        return None if any(is_truncated_id(when_ready(name)) for name in of_holder) else ""
+        # There is no running record. A truncated ID among its names marks a Docker or Podman container.
+        # ``[1:]`` compares all but the name: the host, the container and the address.
+        its_names = (other.hostname for other in self.directory.at(key.address) if other[1:] == key[1:])
+        return None if any(is_truncated_id(when_ready(name)) for name in its_names) else ""
 
     def _is_live(self, endpoint: RunningEndpoint, address: int) -> bool:
         return any(map(endpoint.has, self.directory.at(address)))

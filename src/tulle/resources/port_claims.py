@@ -1,7 +1,8 @@
 """Requests for published ports, from labels and from settings. ``port_queue`` orders them.
 
-A container's record has the ports of its label (``port_catalog``). A ``PublishedPort`` setting requests a
-port for all containers with a name.
+The label ``tulle.publish`` requests ports for one container, and all hosts read them from the container
+record (``port_catalog``). A ``PublishedPort`` setting, from ``tulle port add``, requests a port for all
+containers with a given DNS name. In the names of this module, a "claim" is such a request.
 """
 
 from ipaddress import ip_address
@@ -14,18 +15,18 @@ from tulle.resources.channel import ExtendedPort, PublishedPort
 from tulle.resources.port_forms import Port, parse_ports
 
 WAITING = 1_000_000
-"""The place of a container whose port belongs to another project. It keeps its connections, and gets no new
-ones."""
+"""The ``place`` of a request whose port belongs to another Compose project. The requesting containers keep
+their open connections, but get no new ones."""
 _MAX_NAME_LENGTH = 100
-"""Leaves room for the ports, a network and the domain."""
+"""The limit for a container's name. It leaves room in ``claim_name`` for the ports, network and domain."""
 
 
 class PortRequest(NamedTuple):
     """A request that ``port`` should forward to the port ``target`` of some containers, from a label or a
     setting.
 
-    ``name``: the containers' DNS name, without the domain. ``place``: its position in the port's queue; 0 is
-    first.
+    ``name``: the containers' DNS name, without the domain. ``place``: the request's position in the port's
+    queue; 0 is first.
     """
 
     place: int
@@ -35,7 +36,7 @@ class PortRequest(NamedTuple):
 
 
 def claims_for(label: str, name: str) -> list[PortRequest]:
-    """The claims of the container ``name`` on the ports of its label. Raises UserError."""
+    """The requests that the container ``name`` makes with this value of its label. Raises UserError."""
     if not is_hostname(f"{name}.") or len(name) > _MAX_NAME_LENGTH:
         raise UserError(f"{name[:80]!r} cannot be a part of a name in DNS; give the container another name")
     return [PortRequest(0, name.lower(), port, target) for port, target in parse_ports(label)]
@@ -62,7 +63,7 @@ def port_of(setting: PublishedPort) -> Port:
 
 
 def setting_for(port: Port, name: str, target: int, network: str) -> PublishedPort:
-    """The cluster setting that publishes a port, in the plain form if possible."""
+    """The cluster setting that publishes a port. It is an ``ExtendedPort`` only if the port needs that."""
     plain = port.protocol, port.number, name, target, network
     if port.is_extended:
         return ExtendedPort(*plain, port.size, port.address, port.affinity)
@@ -70,7 +71,7 @@ def setting_for(port: Port, name: str, target: int, network: str) -> PublishedPo
 
 
 def name_of(setting: PublishedPort) -> str:
-    """The DNS name of its containers, without the domain."""
+    """The DNS name of a setting's containers, without the domain."""
     return f"{setting.name.lower()}.{zone_of(setting.network)}".rstrip(".")
 
 

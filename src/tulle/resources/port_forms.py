@@ -10,11 +10,11 @@ from tulle.resources.label_lists import split_entries
 
 MAX_PORT = 65535
 MAX_SHIFTED = 1024
-"""Ports in a range that forwards to other port numbers. The kernel needs an entry for each."""
+"""The size limit for a range that forwards to other port numbers. The kernel needs an entry for each port."""
 LABEL = "tulle.publish"
 """The label of containers that lists their published ports."""
 MAX_IN_LABEL = 128
-"""Maximum ports of one container. Each needs a name on all hosts."""
+"""The limit for the ports in one container's label. Each port needs a DNS record on all hosts."""
 _PORT_SYNTAX = re.compile(
     r"(?:(?P<ipv4>\d+\.[\d.]+):|\[(?P<ipv6>[^\]]+)\]:)?"
     r"(?P<first>\d{1,5})(?:-(?P<last>\d{1,5}))?(?::(?P<target>\d{1,5})(?:-(?P<last_target>\d{1,5}))?)?"
@@ -27,8 +27,8 @@ _ALL_OF_FAMILY = {False: "0.0.0.0", True: "::"}  # by whether an address is IPv6
 class Port(NamedTuple):
     """A port of all hosts, or a range of ``size`` ports from ``number``; ``protocol`` is "tcp" or "udp".
 
-    ``address``: the only address at which it is open; "": all. ``affinity``: a client's address alone chooses
-    its backend.
+    ``address``: the only host address at which the port is open; "" for all addresses. ``affinity``: only the
+    client's address chooses the backend, so all connections of one client get the same backend.
     """
 
     protocol: str
@@ -63,7 +63,7 @@ class Port(NamedTuple):
         return self.address in ("", address, _ALL_OF_FAMILY[":" in address])
 
     def overlaps(self, other: Port) -> bool:
-        """Whether a connection could be for both."""
+        """Whether one connection could match both ports."""
         return (
             self.protocol == other.protocol
             and self.number < other.number + other.size
@@ -73,7 +73,10 @@ class Port(NamedTuple):
 
 
 def parse_ports(text: str) -> list[tuple[Port, int]]:
-    """Ports of the hosts with the first port of the container, from "443:8443, 53/udp". Raises UserError."""
+    """Parse a list such as "443:8443, 53/udp". Raises UserError.
+
+    Returns each published port with its target: the container's port, or the first port of its range.
+    """
     pairs: list[tuple[Port, int]] = []
     words = text.replace(",", " ").split() or [""]
     if len(words) > MAX_IN_LABEL:
@@ -87,10 +90,11 @@ def parse_ports(text: str) -> list[tuple[Port, int]]:
 
 
 def ports_in_label(label: str) -> str:
-    """The text of a label for ``parse_ports``; "" if it has no port. Raises UserError.
+    """Validate a label's value, and return it for ``parse_ports``; "" if it is empty. Raises UserError.
 
-    In ``tulle.allow``, "web:80,443" gives both ports to web. So the author of "127.0.0.1:80,443" may expect
-    both on the loopback, and must say what is meant.
+    A port without an address must not follow a port with one. In ``tulle.allow``, "web:80,443" gives both
+    ports to web. So the author of "127.0.0.1:80,443" may expect both ports on the loopback, whereas 443 would
+    be open at all addresses.
     """
     text, address = " ".join(split_entries(label)), ""
     for port, _ in parse_ports(text) if text else ():
@@ -124,7 +128,7 @@ def _parse_port(word: str) -> tuple[Port, int]:
 
 
 def parts_outside(port: Port, gaps: Iterable[range]) -> list[Port]:
-    """What is left of a port or range without these numbers."""
+    """The parts of a port or range that remain if the port numbers in ``gaps`` are cut out."""
     parts, start, stop = [], port.number, port.numbers.stop
     for gap in [*sorted(filter(None, gaps), key=lambda gap: gap.start), range(stop, stop + 1)]:
         if start < (end := min(gap.start, stop)):

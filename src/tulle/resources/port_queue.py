@@ -1,12 +1,13 @@
-"""Decides who gets a published port if several ask for it: their requests form a queue.
+"""Decides which service gets a published port if several ask for it: their requests form a queue.
 
 A request (``port_claims``) is for the containers with one DNS name. It comes from their label, or from a
 *setting*, which ``tulle port add`` stores. If ``web`` publishes ``80``, and later ``blog`` publishes
-``192.0.2.1:80``, the two ports overlap. So ``web`` has place 0 and ``blog`` place 1, which gets the port when
-``web`` is gone. If two sides of a partition gave one place to different names, the alphabet decides.
+``192.0.2.1:80``, the two ports overlap. So ``web`` has place 0 and ``blog`` place 1, and ``blog`` gets the
+port when ``web`` is gone. If two sides of a partition gave one place to different names, the name that sorts
+first wins.
 
-Replicas share their place. The same name in another Compose project is a rival, but a container without a
-project is a replica of any container with its name.
+Replicas share their place. Containers with the same name in different Compose projects are rivals, not
+replicas. A container without a project is a replica of any container with its name.
 
 A Compose project keeps its port even while it has no backend (``containers.port_owners``). The requests of
 other projects have the place ``WAITING``, which is not in the queue.
@@ -38,7 +39,7 @@ def queue_of(port: Port, catalog: PortCatalog, settings: Iterable[PublishedPort]
 def first_project(queue: Sequence[InQueue]) -> str:
     """The Compose project whose containers get the port; "" if they have none.
 
-    Replicas without a project sort first, so the first entry alone does not tell.
+    The first entry may be a replica without a project, so all entries with the first name are searched.
     """
     return next((entry.project for entry in queue if entry.project and entry.name == queue[0].name), "")
 
@@ -46,9 +47,9 @@ def first_project(queue: Sequence[InQueue]) -> str:
 def queued(
     wanted: PortRequest, catalog: PortCatalog, settings: Iterable[PublishedPort], project: str = ""
 ) -> PortRequest:
-    """A request with its place in the queue for its port.
+    """Give the request ``wanted``, from a container of ``project``, its place in the queue for its port.
 
-    It shares the place of its replicas, or else comes after the requests of other names that overlap it.
+    The request shares the place of its replicas. Without replicas, it comes after all overlapping rivals.
     """
     port, replica_places, rival_places = wanted.port, [], []
     for request, entries in _requests(port, catalog, settings):

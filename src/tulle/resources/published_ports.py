@@ -1,7 +1,7 @@
 """Computes which containers (backends) get the connections to each port that the cluster publishes.
 
 There is no separate registry of ports. The result follows from the requests (``port_claims``) in the gossiped
-container records and the cluster settings, so all hosts compute the same.
+container records and the cluster settings, so all hosts compute the same backends.
 """
 
 from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
@@ -19,13 +19,13 @@ from tulle.resources.port_claims import WAITING, PortRequest, claim_of_setting
 from tulle.resources.port_forms import Port
 
 MAX_BACKENDS = 1000
-"""Maximum backends of one port. Each change of one rewrites a map with eight entries for each."""
+"""The limit for one port's backends. Any change of them rewrites a map with eight entries per backend."""
 
 
 class Backend(NamedTuple):
-    """A port of a container. ``zone`` is the label of its isolated network in DNS names, or "".
+    """A port of a container. ``zone`` is the DNS subdomain of its isolated network; "" on the shared network.
 
-    ``ipv4_only``: it lacks the IPv6 address that follows from ``address``, so it gets no IPv6 clients.
+    ``ipv4_only``: the container lacks the IPv6 address derived from ``address``, so it gets no IPv6 clients.
     """
 
     address: IPv4Address
@@ -36,18 +36,18 @@ class Backend(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Service:
-    """The backends of a port."""
+    """The containers that have won a port in its queue (``port_queue``)."""
 
     name: str  # their DNS name, without the domain
-    targets: frozenset[Backend]
+    targets: frozenset[Backend]  # the backends that get new connections
     others: tuple[str, ...] = ()  # the names that wait for the same port
     projects: tuple[str, ...] = ()  # the Compose projects with ``name``, if several; the first has the port
     left_out: int = 0  # the number of backends beyond ``MAX_BACKENDS``
-    place: int = 0  # of ``name`` in the queue
+    place: int = 0  # the position of ``name`` in the queue
 
 
 def reachable_over(version: int, targets: frozenset[Backend]) -> frozenset[Backend]:
-    """The backends that can serve clients of an IP version: the kernel does not translate between them."""
+    """The backends that can serve clients of an IP version: the kernel does not translate IPv6 to IPv4."""
     return targets if version == 4 else frozenset(target for target in targets if not target.ipv4_only)
 
 
@@ -59,7 +59,7 @@ _NO_PROJECT = ""
 def _requests(
     catalog: PortCatalog, ports: Iterable[Port], settings: Iterable[PublishedPort]
 ) -> Iterator[_Requesters]:
-    """The requests of labels for these ports, and then those of the settings."""
+    """The requests that labels make for these ports, followed by the request of each setting."""
     for port in ports:
         yield from sorted(catalog.requests(port).items())
     named = cache(catalog.named)
@@ -74,12 +74,14 @@ def services(
     settings: Iterable[PublishedPort],
     can_serve_remote_clients: Callable[[PeerName], bool],
 ) -> dict[Port, Service]:
-    """The backends that labels give to these ``ports``, and the backends of the settings.
-    ``zones``: the DNS labels of the isolated networks, each with whether it is internal, and so serves none.
+    """The ``Service`` for each of the ``ports`` that a label requests, and for the port of each setting.
 
-    Each container gets connections at one port: the port in its own label, or else in the first setting.
-    ``can_serve_remote_clients``: whether the containers of a host can serve external clients that
-    connect to other hosts.
+    ``zones``: the subdomains of the isolated networks, each with whether the network is internal. Containers
+    on an internal network are never backends. ``can_serve_remote_clients``: whether the containers of a host
+    can serve external clients that connect to other hosts.
+
+    If several requests forward one published port to different ports of a container, the container's own
+    label takes precedence, and otherwise the first setting.
     """
     queues: dict[Port, list[_Requesters]] = {}
     for request, candidates in _requests(catalog, ports, settings):
@@ -95,9 +97,10 @@ def _service(
     zones: Mapping[str, bool],
     can_serve_remote_clients: Callable[[PeerName], bool],
 ) -> Service:
-    """The first name in a port's queue gets the port. Of its Compose projects, only the first serves it.
+    """Choose a port's backends from its queue: the containers with the first name.
 
-    Containers that cannot serve still keep their project's place.
+    If several Compose projects have that name, only the first project gets the port. A project keeps its
+    place even if none of its containers can serve.
     """
     requests = sorted(request for request, _ in queue)
     winner, *waiting = dict.fromkeys(request.name for request in requests)
@@ -107,10 +110,12 @@ def _service(
     places = sorted({(request.place, each.project) for request, each in of_winner if each.project})
     projects = tuple(dict.fromkeys(project for _, project in places))
     zone = _zone_in(winner, zones)
-    first = projects[0] if projects else None  # a container whose project is unknown may be in another
+    # A container whose project is unknown (None) may be a rival, so it serves only if no project is known.
+    first_project = projects[0] if projects else None
+    is_internal = zones.get(zone)
     target_ports: dict[Candidate, int] = {}
-    for request, each in () if zones.get(zone) else of_winner:
-        if each.project in (_NO_PROJECT, first) and can_serve_remote_clients(each.origin):
+    for request, each in () if is_internal else of_winner:
+        if each.project in (_NO_PROJECT, first_project) and can_serve_remote_clients(each.origin):
             target_ports.setdefault(each, request.target)
     serving = _serving_addresses(names, target_ports)
     return Service(
@@ -134,8 +139,11 @@ def _serving_addresses(names: Catalog, target_ports: Mapping[Candidate, int]) ->
 def running_backends(
     catalog: PortCatalog, zones: Container[str], ports: Iterable[Port], settings: Iterable[PublishedPort]
 ) -> dict[Port, set[Backend]]:
-    """All containers that may have open connections through each port, even if they get no new connections:
-    they are unhealthy, stopping, or on a drained host."""
+    """All containers that may have open connections through each port.
+
+    That includes containers that get no new connections: unhealthy or stopping ones, and those on drained
+    hosts.
+    """
     backends: dict[Port, set[Backend]] = {}
     for request, candidates in _requests(catalog, ports, settings):
         zone = _zone_in(request.name, zones)
@@ -155,10 +163,10 @@ def _zone_in(name: str, zones: Container[str]) -> str:
 
 
 def overridden(places: Mapping[Port, int]) -> dict[Port, list[Port]]:
-    """For each port that overlaps others, the ports that take precedence, the same on all hosts.
+    """For each port, the overlapping ports that take precedence over it, if any. All hosts agree on that.
 
-    The earlier of their ``places`` in the queue decides. On a tie, the plain form comes first, and then
-    the shorter range.
+    ``places`` has each port's place in the queue, and the earlier place wins. On a tie, a plain port (one
+    without a range, address or affinity) wins, and otherwise the shorter range.
     """
     if not any(port.is_extended for port in places):
         return {}  # plain ports never overlap

@@ -1,11 +1,13 @@
 """Makes the dynamic configuration of Traefik from the ``traefik.*`` labels of containers.
 
-The parts of a label are the keys in that configuration, and Traefik converts strings to numbers and booleans
-itself. Only lists, and the servers of each service, have to be made here.
+The dotted parts of a label are the nested keys in that configuration, and Traefik converts strings to numbers
+and booleans itself. Only lists, and the servers of each service, have to be made here.
 
-An *object* is a router, a service or a middleware, which are its *kinds*. Different containers may give
-different objects one name. So each object has a *meaning*, such as a router's rule, and only objects whose
-meanings agree share a name (``_Names``).
+An *object* is a router, a service or a middleware, and its *kind* says which of the three. Two containers may
+use one name for different objects. To detect that, each object has a *meaning*, such as a router's rule. Only
+objects whose meanings agree keep a common name (``_Names``).
+
+A *new option* is an option that tulle does not know, but a later Traefik may (``traefik_options``).
 """
 
 import json
@@ -47,7 +49,7 @@ _REFERENCES: dict[str, dict[tuple[str, ...], str]] = {
         ("tap", "response", "service"): "services",
     },
 }
-"""For each kind of object: its options that name other objects, with the kind of these objects."""
+"""For each kind of object: the options that refer to other objects, each with the kind of its target."""
 
 _SECRETS = {"basicauth", "digestauth", "forwardauth", "customrequestheaders", "plugin"}
 """The middlewares and options that have password hashes, keys or tokens."""
@@ -57,7 +59,7 @@ _NO_RESTRICTIONS = (
     *("redirectregex", "redirectscheme", "replacepath", "replacepathregex", "stripprefix"),
     "stripprefixregex",
 )
-"""The middlewares that work without a new option. In any other, that option may restrict who has access."""
+"""The middlewares from which a new option can safely be dropped. In others, it may restrict access."""
 _NOBODY = "255.255.255.255/32"
 """An address that no client has."""
 
@@ -65,10 +67,12 @@ Options = dict[str, Any]
 
 
 class Labelled(msgspec.Struct, frozen=True):
-    """A container with such labels. ``name``: the name that all its replicas share.
-    ``project``: its Compose project. ``port``: its lowest exposed
-    port, for services without a port label; 0 if it is not known. ``other_labels``: all further labels, for
-    ``traefik_constraints``; None if they are not known."""
+    """A container with ``traefik.*`` labels.
+
+    ``name``: the name that all its replicas share. ``project``: its Compose project. ``port``: its lowest
+    exposed port, for services without a port label; 0 if it is not known. ``other_labels``: all further
+    labels, for ``traefik_constraints``; None if they are not known.
+    """
 
     name: str
     address: str
@@ -93,7 +97,7 @@ class _Section(NamedTuple):
     traefik_name: str
     """The container's name, in the characters that Traefik allows."""
     identity: str
-    """That name and the labels, because containers on different hosts can have one name by chance."""
+    """The name and the labels, which replicas share. The name alone can be equal on two hosts by chance."""
     protocol: str
     kinds: Options
     """The options of its objects, by kind and name."""
@@ -104,6 +108,7 @@ class _Section(NamedTuple):
         return self.container.project or self.identity
 
     def objects(self) -> list[tuple[str, str, Options]]:
+        """Each object as (kind, name, options)."""
         return [
             (kind, name, options) for kind, named in self.kinds.items() for name, options in named.items()
         ]
@@ -115,11 +120,13 @@ def configuration(
     conflicts: set[str] | None = None,
 ) -> Options:
     """The configuration for these containers. Different objects with one name are kept apart: see ``_Names``.
-    If replicas differ in a router, its name is added to ``conflicts``. The first replica's router applies,
-    with the middlewares of all replicas, because any of them may require a login.
 
-    ``serving`` chooses, among the addresses of one service, those that get new connections.
+    If replicas define a router differently, its name is added to ``conflicts``. The first replica's router
+    applies, but with the middlewares of all replicas, because any of these may require a login.
+
     A container with a wrong label is left out completely: without that label, a router might be open to all.
+
+    ``serving`` takes the addresses of one service, and returns the addresses that get new connections.
     """
     config: Options = {}
     ordered = sorted(containers, key=lambda replica: (replica.name, replica.address))
@@ -154,19 +161,20 @@ class _Names:
     """Gives Traefik's routers, services and middlewares unique names across all containers. Projects copy
     their labels, so names often clash.
 
-    Containers that mean the same by a name share it, such as replicas or a blue-green deployment. Otherwise
-    the first keeps the name, and the others get ``--CONTAINER`` appended. If ``blog`` and ``shop`` both have
-    a router ``web`` with different rules, Traefik gets ``web`` and ``web--shop``. A reference means the
-    container's own object, or else its project's.
+    Objects with the same name and meaning keep that name, as with replicas or a blue-green deployment.
+    Otherwise the first object keeps the name, and the others get ``--CONTAINER`` appended. If ``blog`` and
+    ``shop`` both have a router ``web`` with different rules, Traefik gets ``web`` and ``web--shop``.
+
+    If an option refers to a name, it gets the container's own object with that name, or else its project's.
     """
 
     def __init__(self, sections: Sequence[_Section]) -> None:
         self._meanings: dict[_Key, dict[str, set[str]]] = {}
-        """The final names that were made from each name in labels, with their meanings."""
+        """For each name in the labels: the final names that were made from it, each with its meaning."""
         self._by_container: dict[str, dict[_Key, str]] = {}
         """The final names of each container's objects, by its identity."""
         self._by_project: dict[str, dict[_Key, str]] = {}
-        """The same for the first container of each project that has the object."""
+        """The final names of each project's objects. If several containers define one, the first decides."""
         # By protocol and project: the objects of each container, by its identity.
         by_project: dict[tuple[str, str], dict[str, Options]] = {}
         for section in sections:
@@ -193,6 +201,7 @@ class _Names:
         return [(kind, resolve(kind, name), options) for kind, name, options in section.objects()]
 
     def _resolve(self, section: _Section, kind: str, reference: str) -> str:
+        """The final name of the object to which a section refers."""
         key = _Key(section.protocol, kind, _PROVIDER_SUFFIX.sub("", reference))
         own = self._by_container.get(section.identity, {}).get(key)
         chosen = own or self._by_project.get(section.project, {}).get(key, key.name)
@@ -253,9 +262,10 @@ def _change_references(kinds: Options, change: Callable[[str, str], str]) -> Non
 
 
 def _without_provider(kinds: Options, kind: str, name: str) -> str:
-    """Labels say ``auth@docker`` for what Traefik now gets as ``auth@file`` or ``auth@http``.
+    """Shorten a reference like ``auth@docker`` to ``auth``, if ``kinds`` defines that object.
 
-    Names that no label here defines stay, because Traefik may have its Docker provider as well.
+    Traefik gets tulle's objects from its file or HTTP provider, so ``auth@docker`` would not find them. Other
+    references stay unchanged, because Traefik may run its Docker provider as well.
     """
     plain, _, provider = name.rpartition("@")
     return plain if provider in ("docker", "swarm") and plain in kinds.get(kind, ()) else name
@@ -269,7 +279,7 @@ def has_secrets(options: object) -> bool:
 
 
 def labels_for_constraints(labels: Mapping[str, str]) -> dict[str, str] | None:
-    """All labels of a container that has some for Traefik; otherwise None, as for too long ones."""
+    """All labels of a container, for constraints. None if no label is for Traefik, or they are too long."""
     fits = sum(len(key) + len(value) for key, value in labels.items()) <= MAX_LABELS_LENGTH
     return dict(labels) if fits and any(key.startswith(PREFIX) for key in labels) else None
 
@@ -288,10 +298,11 @@ def parse_labels(labels: Mapping[str, str]) -> Options:
 
 
 def _parse(labels: Mapping[str, str]) -> tuple[Options, list[str]]:
-    """The configuration, and what has happened to each new option.
+    """Returns one container's configuration, and a message for the user about each new option.
 
-    Traefik would refuse all sites for an option that it does not know, so a new option is left out. If it may
-    be a restriction, its middleware refuses all clients instead. The container's other routers keep working.
+    A single unknown option makes Traefik reject the configuration of all sites, so a new option is left out.
+    If the option may restrict access, its middleware is replaced by one that refuses all clients. The
+    container's other routers keep working.
     """
     if sum(len(key) + len(value) for key, value in labels.items()) > MAX_LABELS_LENGTH:
         raise UserError(f"they have more than {MAX_LABELS_LENGTH} characters")
@@ -318,11 +329,11 @@ def _parse(labels: Mapping[str, str]) -> tuple[Options, list[str]]:
 
 def _without_option(config: Options, option: NewOption) -> str:
     """Make the configuration safe without a new option, in place. Returns the consequence for the user."""
-    protocol, kind, name, first = map(str, option.path[:4])
+    protocol, kind, name, middleware_type = map(str, option.path[:4])
     if kind == "middlewares":
         middlewares = config.setdefault(protocol, {}).setdefault(kind, {})
         name = next((known for known in middlewares if known.lower() == name.lower()), name)
-        if first not in _NO_RESTRICTIONS or first not in middlewares.get(name, ()):
+        if middleware_type not in _NO_RESTRICTIONS or middleware_type not in middlewares.get(name, ()):
             middlewares[name] = {"ipallowlist": {"sourcerange": [_NOBODY]}}
             return f"{option}, so the middleware {name} refuses all clients; define it in a Traefik file"
     return str(option)
@@ -339,7 +350,10 @@ def without_effect(labels: Mapping[str, str]) -> list[str]:
 
 
 def _nested(options: Mapping[Path, object]) -> Any:
-    """``tls.domains[0].main`` becomes {"tls": {"domains": [{"main": ...}]}}, even beside ``tls=true``."""
+    """Turn the paths of labels into nested dicts and lists.
+
+    ``tls.domains[0].main`` becomes {"tls": {"domains": [{"main": ...}]}}, even if ``tls=true`` is set too.
+    """
     if options.get(()) == OFF:  # the empty path has the value of this level itself
         return OFF
     below: dict[str | int, dict[Path, object]] = {}
@@ -356,7 +370,7 @@ def _sections(container: Labelled) -> Iterator[_Section]:
     """One section for each protocol, with the default service that Traefik's Docker provider would add."""
     try:
         protocols = parse_labels(container.labels)
-    except UserError:  # its host reports that
+    except UserError:  # the container's host reports the wrong label
         return
     own = re.sub(r"[^A-Za-z0-9]+", "-", container.name[:200]) or "-"
     identity = repr((own, sorted(container.labels.items())))
@@ -373,6 +387,7 @@ def _sections(container: Labelled) -> Iterator[_Section]:
 
 
 def _server(protocol: str, container: Labelled, server: Options) -> Options:
+    """A container's entry in a service's ``servers``, from its ``loadbalancer.server`` options."""
     place = f"{container.address}:{server.pop('port', '') or container.port or DEFAULT_PORT}"
     if protocol != "http":
         return server | {"address": place}

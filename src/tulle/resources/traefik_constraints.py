@@ -13,7 +13,7 @@ from tulle.errors import UserError
 from tulle.resources.traefik import PREFIX, Labelled
 
 LABEL = "tulle.constraints"
-"""The label of a Traefik container that has its expression."""
+"""The label in which a Traefik container gives its constraints."""
 MAX_LENGTH = 2000
 
 _PROVIDERS = "docker", "swarm"
@@ -23,7 +23,7 @@ _FUNCTIONS = "Label", "LabelRegex"
 _FORM = "write it like Label(`zone`, `public`) && !LabelRegex(`stage`, `^test`)"
 
 _Test = Callable[[Callable[[str], str]], bool]
-"""Gets a function that returns the value of a label."""
+"""A compiled expression. Its argument looks up a container's label, and it returns True for a match."""
 
 
 class _UnknownLabel(Exception):
@@ -38,8 +38,10 @@ def is_label(key: str) -> bool:
 def constraints_of(
     labels: Mapping[str, str], command: Sequence[str], environment: Iterable[str]
 ) -> tuple[str, ...]:
-    """The expressions of a container: from its label, or else from the flags or variables of Traefik's
-    Docker provider. A misspelt label applies too, because the Traefik would otherwise serve everything.
+    """The constraint expressions of a Traefik container.
+
+    They come from its label, or else from the flags or environment variables for Traefik's Docker provider. A
+    misspelt label applies too, because that Traefik would otherwise serve all containers.
     """
     if own := [value for key, value in labels.items() if is_label(key)]:
         return tuple(filter(None, map(str.strip, own)))
@@ -51,6 +53,7 @@ def constraints_of(
 
 
 def _settings(command: Sequence[str], environment: Iterable[str]) -> Iterator[tuple[str, str]]:
+    """The flags and environment variables, each as (name in lower case, value)."""
     for word, following in zip(command, [*command[1:], ""], strict=False):
         name, has_value, value = word.partition("=")
         yield name.lower(), value if has_value else following
@@ -82,7 +85,11 @@ def selects(expressions: Iterable[str], container: Labelled) -> bool:
 
 @lru_cache(maxsize=64)
 def _compiled(expression: str) -> _Test:
-    """Python's parser builds the tree, because its ``not``, ``and`` and ``or`` have the same precedence."""
+    """Compile an expression. Raises UserError.
+
+    The expression is rewritten as Python and parsed by ``ast``, because ``not``, ``and`` and ``or`` have the
+    same precedence as Traefik's ``!``, ``&&`` and ``||``.
+    """
     if len(expression) > MAX_LENGTH:
         raise UserError(f"the expression is too long ({len(expression)} characters, limit {MAX_LENGTH})")
     try:

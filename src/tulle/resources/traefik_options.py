@@ -1,7 +1,8 @@
 """Validates containers' Traefik labels against the options of Traefik 3.8, and parses them.
 
 Traefik refuses a whole configuration for one unknown option or wrong value, so each label is checked
-first. An unknown option that resembles a known one is a mistake. Any other may be from a later Traefik.
+first. An unknown option that resembles a known one is reported as a mistake. Any other unknown option may
+belong to a later Traefik, and raises ``NewOption``.
 """
 
 import difflib
@@ -12,6 +13,7 @@ from typing import Any
 from tulle.errors import UserError
 
 Path = tuple[str | int, ...]
+"""The parts of a label's key after "traefik.". A number is the index in a list."""
 OFF = "false"
 """The value of a section that is turned off, such as ``tls``. Traefik ignores the options in it."""
 
@@ -84,7 +86,7 @@ tap.request tap.response: service path timeout~ rejectonrecorderror? recordbody?
 tap.response: requestheaders,
 """
 _TEXT = r"[^\x7f-\x9f\u2028\u2029\ufeff\ufffe\uffff║]*"
-"""Traefik reads the configuration as YAML, and marks lists with the last of these characters."""
+"""Excludes characters that break the YAML that Traefik reads, and ║, which Traefik uses to mark lists."""
 _DURATION_PART = r"(?=\.?[0-9])([0-9]{0,9}(\.[0-9]{0,9})?(ns|[uµμ]s|ms|s)|[0-9]{0,5}(\.[0-9]{0,9})?[mh])"
 """The limits keep the sum within Go's 64 bits of nanoseconds."""
 _TYPES = {
@@ -96,10 +98,11 @@ _TYPES = {
     "%": (r"[0-9]{0,5}", "a port number"),
     "~": (rf"[+-]?([0-9]{{1,9}}|({_DURATION_PART}){{1,4}})", "a duration like 10s"),
 }
+"""For each type sign: the pattern of its values, and their description for error messages."""
 _PART = re.compile(r"([\w@:+-]{1,200})(?:\[(\d{1,3})\])?", re.ASCII)
 _MAX_DEPTH = 16
 _OBJECT_DEPTH = 3
-"""The parts of a path that identify a router, service or middleware: protocol, kind and name."""
+"""The number of parts of a path that identify a router, service or middleware: protocol, kind and name."""
 
 
 class NewOption(UserError):
@@ -129,12 +132,18 @@ def _tree() -> dict[str, Any]:
 
 @cache
 def _first_words() -> set[str]:
-    """The first parts of the options of all objects, by which a misplaced option is recognized."""
+    """The words that can follow the name of any router, service or middleware, such as "rule".
+
+    They reveal a misplaced option, such as a router's option on a service.
+    """
     return {word for kinds in _tree().values() for objects in kinds.values() for word in objects["*"]}
 
 
 def _may_be_new(word: str, node: dict[str, Any], depth: int) -> bool:
-    """Whether a word that ``node`` lacks is neither misspelt nor misplaced."""
+    """Whether an unknown part of a label may be a later Traefik's option, and is not misspelt or misplaced.
+
+    ``node`` is the level of ``_tree`` that lacks the word, and ``depth`` the number of parts before the word.
+    """
     known = _first_words() if depth == _OBJECT_DEPTH else node.keys() - {"", "[]"}
     return depth >= _OBJECT_DEPTH and bool(known) and not difflib.get_close_matches(word, known, 1, 0.8)
 

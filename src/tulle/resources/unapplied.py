@@ -1,7 +1,7 @@
 """What a user has declared, and tulle could not put into effect.
 
-The function that computes a desired state returns these values beside it. ``Feature.unapplied`` takes them to
-``status``, the map and the metrics.
+A function that computes a desired state also returns an ``Unapplied`` for each label or setting that it had
+to leave out. Features pass these values to ``status``, the map and the metrics through ``Feature.unapplied``.
 """
 
 from collections.abc import Sequence
@@ -12,11 +12,14 @@ from tulle.problems import Code, Problem, limited
 
 MAX_LINES = 20
 RECREATE = "create the container again"
-"""The end of most remedies: the labels of a container never change."""
+"""Most remedies end with this text, because the labels of an existing container cannot be changed."""
 
 
 class Unapplied(msgspec.Struct, frozen=True, order=True):
-    """``subject`` and ``reason`` form a sentence: "the label tulle.alow of db" "is unknown"."""
+    """One label or setting without effect.
+
+    ``subject`` and ``reason`` form a sentence, such as "the label tulle.alow of db" and "is unknown".
+    """
 
     subject: str
     reason: str

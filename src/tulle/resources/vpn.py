@@ -25,8 +25,9 @@ class Client(msgspec.Struct, frozen=True, tag="client", array_like=True, order=T
     The client with the public WireGuard key ``key`` has ``address``, which includes its prefix length.
 
     ``network``: the id of an isolated network, "" for the shared network. ``hosts``: the peer IDs of its
-    VPN endpoints. The host with the key ``added_by`` has allocated the address, and has signed all fields.
-    So a compromised host cannot add a client that outlasts its revocation.
+    VPN endpoints. ``added_by``: the host key of the host that allocated the address and signed all fields.
+    The signature ties the client to that host, so a compromised host cannot add a client that outlasts the
+    host's revocation.
     """
 
     name: str
@@ -47,7 +48,7 @@ class Client(msgspec.Struct, frozen=True, tag="client", array_like=True, order=T
         return holder_of(self.key)
 
     def signed(self, by: HostKey) -> Client:
-        """The same, added by this host."""
+        """A copy of this setting that is added and signed by the host with this key."""
         added = msgspec.structs.replace(self, added_by=by.public)
         return msgspec.structs.replace(added, signature=by.sign(_CONTEXT, added._content()))
 
@@ -58,7 +59,7 @@ class Client(msgspec.Struct, frozen=True, tag="client", array_like=True, order=T
         return blake2b(self._content(), digest_size=size).digest()
 
     def check(self) -> None:
-        """Raise UserError if no host can have added it."""
+        """Raise UserError if a field or the signature is invalid."""
         check_client_name(self.name)
         parse_interface(self.address)
         if len(self.key) != KEY_SIZE or not _NETWORK_ID.match(self.network):
@@ -76,7 +77,7 @@ def holder_of(key: bytes) -> str:
 
 
 def check_client_name(name: str) -> None:
-    """Raise UserError unless it is a single DNS label."""
+    """Raise UserError unless the name is a single DNS label."""
     if not _NAME.match(name):
         raise UserError(
             f"{name[:70]!r} cannot be the name of a client: use up to 63 small letters, digits and '-', like"

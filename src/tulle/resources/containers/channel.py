@@ -2,8 +2,11 @@
 
 It has the last known state of unreachable hosts too; ``node.hosts`` tells whether a host is reachable.
 
-The first letter of an entry's key gives the type of its body. A body that this version cannot read is stored
-and passed on, but not returned.
+The base class ``Replica`` gossips and stores a map of entries for each host, and this module encodes and
+decodes the entries' bodies. The first letter of a key gives the type of the body: a ``HostRecord``, a
+``ContainerRecord`` or a ``Claim``. A body that this version cannot read is stored and passed on, but not
+returned. ``host_entries`` explains the versions, the tombstones, and the *floor* that replaces old
+tombstones.
 """
 
 from collections.abc import Callable, Iterable, Set
@@ -25,13 +28,13 @@ from tulle.resources.containers.replica import MAX_HOST_BYTES, MAX_KEY_LENGTH, R
 
 _HOST, _CONTAINER, _CLAIM = "h", "c", "o"
 MIN_TOMBSTONES = 64
-"""A host raises its floor when it has more tombstones than this, and than other entries."""
+"""A host raises its floor when its tombstones outnumber both this value and its live entries."""
 _LOCAL_KINDS = ClaimKind.OUTDATED, ClaimKind.LOST, ClaimKind.ENDED
-"""The claims of an ephemeral host that apply to that host itself."""
+"""The kinds of its own claims that an ephemeral host still applies. Other hosts ignore all its claims."""
 
 
 class ContainersChannel(Replica):
-    """``own`` describes this host. It ignores other modules' records in ``stored``."""
+    """``own`` describes this host. ``stored`` are the stored records; other modules' records are ignored."""
 
     name = "tulle-containers"
 
@@ -40,9 +43,9 @@ class ContainersChannel(Replica):
         self.claims_generation = 0
         """Increases with every change of the claims."""
         self.claim_listeners: list[Callable[[Claim], None]] = []
-        """They get each claim that has begun, changed or ended, and must not write."""
+        """Called with each claim that was added, changed or removed. They must not write to this channel."""
         self.departure_listeners: list[Callable[[PeerName], None]] = []
-        """They get each host that has left the cluster, just before its entries are erased."""
+        """Called with each host that has left the cluster, just before its entries are erased."""
         self.endpoints = EndpointIndex()
         self._ephemeral: Set[PeerName] = frozenset()
         self._claims: dict[tuple[PeerName, str], Claim] = {}
@@ -50,7 +53,7 @@ class ContainersChannel(Replica):
         """The keys of ``_claims``, by kind and project."""
         self._port_owners: PortOwners | None = None
         self._decoded: dict[PeerName, dict[str, ContainerRecord | None]] = {}
-        """The containers that were read since their last change. Keeping all would take much memory."""
+        """Caches the records that were read since their last change. Caching all would take much memory."""
         self._by_project: dict[str, set[tuple[PeerName, str]]] = {}  # the hosts and keys of its containers
         self._changed_projects: set[str] = set()
         self._restore(stored)
@@ -75,7 +78,8 @@ class ContainersChannel(Replica):
     def reports(self, host: PeerName) -> bool:
         """Whether a host gossips its containers, or did until it became unreachable.
 
-        False for Weave Net. A host that has returned to it leaves records that are out of date.
+        False for Weave Net peers. A host that has switched back to Weave Net leaves outdated records behind.
+        They are recognized by their UID, which differs from the host's UID in the topology.
         """
         record, current = self.host_record(host), self._topology.get(host)
         return record is not None and (current is None or current.uid in (0, record.uid))
@@ -132,7 +136,7 @@ class ContainersChannel(Replica):
         self._write(_CONTAINER + container_id, b"")
 
     def claim(self, claim: Claim) -> None:
-        """Add a claim, or replace that with the same kind, project and subject. Raises UserError."""
+        """Add a claim, or replace the claim with the same kind, project and subject. Raises UserError."""
         self._write(_key_of(claim), _encode(claim))
 
     def release(self, claim: Claim) -> None:
@@ -155,7 +159,10 @@ class ContainersChannel(Replica):
     # -- inside ----------------------------------------------------------------------------------------------
 
     def _apply(self, host: PeerName, update: Update) -> None:
-        """Keep a departed host's data claimed. That is stored together with the erasure of its entries."""
+        """Apply an update. If it erases a host that has left, keep that host's data claimed.
+
+        This host writes claims of its own for that data, and stores them together with the erasure.
+        """
         has_left = host != self._me and self._erases(host, update)
         kept = self._kept_claims(host) if has_left else []
         for listener in self.departure_listeners if has_left else ():
@@ -166,10 +173,12 @@ class ContainersChannel(Replica):
                 self.claim(claim)
 
     def _erases(self, host: PeerName, update: Update) -> bool:
+        """Whether an update deletes all entries of a host, and adds none."""
         entries = self._entries_of(host).entries
         return not any(update.entries.values()) and bool(entries) and entries.keys() <= update.entries.keys()
 
     def _kept_claims(self, departed: PeerName) -> list[Claim]:
+        """The claims that this host writes in place of a departed host's claims."""
         record = self.host_record(departed) or HostRecord(host=departed)
         projects = {claim.project for (host, _), claim in self._claims.items() if host == departed}
         return [
@@ -233,6 +242,7 @@ class ContainersChannel(Replica):
         self.endpoints.replace(before, after)
 
     def _write(self, key: str, body: bytes) -> None:
+        """Set and gossip one entry of this host. An empty ``body`` removes it. Raises UserError."""
         own = self._entries_of(self._me)
         if body == own.entries.get(key, Entry(0, b"")).body:
             return
@@ -247,15 +257,17 @@ class ContainersChannel(Replica):
         self._apply(self._me, update)
         self.outbox.append(Broadcast(frozenset(((self._me, key),))))
         if own.tombstones > max(MIN_TOMBSTONES, len(own.entries) - own.tombstones):
+            # Replace the tombstones by a higher floor, and gossip all entries with it.
             removed = (key for key, entry in own.entries.items() if not entry.body)
             self._apply(self._me, Update(own.last_version, dict.fromkeys(removed)))
             self.outbox.append(Broadcast(frozenset((self._me,))))
 
     def _correct(self, theirs: Update) -> None:
-        """Send all entries again, above the versions that the others have.
+        """Override another host's newer copy of this host's entries: send all entries with higher versions.
 
-        The others have erased this host, or its disk has lost changes. The runtimes know the containers
-        better than any copy. But a claim may exist only in the copy, and must not be lost.
+        Such a copy exists if the other hosts have erased this host, or if this host's disk has lost changes.
+        Container records in the copy are discarded, because the local runtimes know the containers better.
+        But a claim may exist only in the copy, and must not be lost, so it is adopted.
         """
         own = self._entries_of(self._me)
         bodies = {key: entry.body for key, entry in own.entries.items() if entry.body}
@@ -264,6 +276,7 @@ class ContainersChannel(Replica):
             ours = self._claims.get((self._me, key))
             copy = _decode_claim(self._me, key, entry.body) if entry is not None else None
             if ours is not None and (entry is None or not entry.body):
+                # The other hosts have removed this claim, so it returns with the lowest rank.
                 bodies[key] = _encode(structs.replace(ours, generation=0))
             elif (
                 entry is not None and copy is not None and (ours is None or copy.generation > ours.generation)

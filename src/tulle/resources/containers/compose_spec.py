@@ -7,9 +7,10 @@ from tulle.resources.containers.record import Volume
 
 
 class MountSpec(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """A volume or bind mount of a service. ``source`` is its path on the host, and ``volume`` its name.
+    """A volume or bind mount of a service. ``target`` is the path in the container.
 
-    An anonymous volume has neither. ``driver`` and ``options`` are those of a named volume.
+    ``source`` is the path on the host, and ``volume`` the volume's name. An anonymous volume has neither.
+    ``driver`` and ``options`` belong to a named volume.
     """
 
     target: str
@@ -73,7 +74,8 @@ class Member(msgspec.Struct, frozen=True):
 class Group(msgspec.Struct, frozen=True, kw_only=True):
     """The response to GET /services/group. ``peer`` and ``host`` identify the responding host.
 
-    ``owners``: the peer ID of the host that owns each service with data of the project.
+    ``connected``: the peer IDs of the connected hosts. ``members``: the containers that must move together.
+    ``owners``: for each of the project's services with data, the peer ID of the host that owns the data.
     """
 
     peer: str

@@ -1,7 +1,8 @@
 """Derives all DNS records of a container from its record.
 
-DNS records encode readiness and identities (``names.catalog``). They also encode published ports and their
-projects, which only hosts with tulle 0.16 read.
+Besides a container's ordinary names, there are names that encode facts (``names.catalog``): that it is not
+ready, and the identities by which allow rules know it. Further names encode its published ports and its
+project. Only hosts with tulle 0.16 read those two.
 """
 
 import re
@@ -27,7 +28,11 @@ class DnsRecord(NamedTuple):
 
 
 def dns_records(container: ContainerRecord) -> list[DnsRecord]:
-    """A backend's project comes before its ports, or 0.16 would take it for another project's replica."""
+    """The DNS records that a container should have, in the order in which to register them.
+
+    A backend's project comes before its ports. Otherwise a host with tulle 0.16 would see the ports first,
+    and take the container for a replica of another project's service.
+    """
     if not container.runs or container.is_second_copy:
         return []
     return [
@@ -72,5 +77,5 @@ def _names(container: ContainerRecord, endpoint: EndpointRecord) -> Iterator[str
 
 
 def unready_form(name: str) -> str:
-    """``_unhealthy.web`` for ``web``, unless that is too long."""
+    """The name to use while a container is not ready: ``_unhealthy.web``, or ``web`` if that is too long."""
     return marked if is_hostname(marked := when_not_ready(name)) else name

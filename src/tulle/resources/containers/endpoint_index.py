@@ -1,9 +1,12 @@
 """Indexes the records of running containers by address and by published port.
 
-A record outlasts its host's failure and its lease, so it does not prove that the container still has its
-address. The DNS directory decides that: an endpoint is *live* while the directory has a name with the same
-host, holder and address. So whatever withdraws a host's names also withdraws its ports and its membership in
-a project. Docker's driver gives each allocation of an address a new holder.
+A record remains after its host has failed or its host's lease has expired, so it does not prove that the
+container still has its address. The DNS directory decides that: an endpoint is *live* while the directory has
+a name with the same host, holder and address. So when a host's DNS names are withdrawn, its containers also
+lose their published ports and their membership in a project.
+
+The Docker driver gives each allocation of an address a new holder. So an outdated record does not become live
+when another container reuses its address.
 """
 
 from collections import Counter
@@ -25,18 +28,18 @@ _NO_PORTS: Mapping[Port, BackendPort] = {}  # shared, because each host indexes 
 class RunningEndpoint(msgspec.Struct, frozen=True, gc=False):
     """What projects and published ports need to know about a container on one network."""
 
-    origin: PeerName
+    origin: PeerName  # the container's host
     holder: str
     project: str
     name: str
     """The fully qualified name of its service, or else of the container, in lower case."""
     is_ready: bool
     is_backend: bool
-    """Whether published ports tell its project from other projects with the same name."""
+    """Whether published ports consider its ``project``. If not, they treat it as having no project."""
     ports: Mapping[Port, BackendPort]
 
     def has(self, key: Key) -> bool:
-        """Whether a DNS entry at its address belongs to it."""
+        """Whether a DNS entry belongs to this endpoint. The caller has already matched the address."""
         return key.origin == self.origin and key.container == self.holder
 
 
@@ -45,10 +48,10 @@ class EndpointIndex:
 
     def __init__(self) -> None:
         self.listeners: list[Callable[[int], None]] = []
-        """They get each address at which an endpoint has changed."""
+        """Called with each address at which an endpoint has changed."""
         self.by_address: dict[int, list[RunningEndpoint]] = {}
         self.by_port: dict[Port, Counter[int]] = {}
-        """The addresses whose endpoints ask for each port."""
+        """For each port, the addresses that ask for it, each with the number of its endpoints that do."""
 
     def at(self, address: int) -> Sequence[RunningEndpoint]:
         """The endpoints with an address, live or not."""
@@ -92,6 +95,7 @@ class EndpointIndex:
 
 
 def _endpoints(record: ContainerRecord | None) -> Iterator[tuple[int, RunningEndpoint]]:
+    """The endpoints to index for a record, once for each address."""
     if record is None or not record.runs or record.is_second_copy:
         return
     for endpoint in record.endpoints:
@@ -110,7 +114,7 @@ def _endpoints(record: ContainerRecord | None) -> Iterator[tuple[int, RunningEnd
 
 
 def _number(address: str) -> int:
-    """The record has validated the address. ``IPv4Address`` would take as long as decoding the record."""
+    """A validated IPv4 address as a number. ``IPv4Address`` would take as long as decoding the record."""
     return int.from_bytes(bytes(map(int, address.split("."))))
 
 

@@ -1,9 +1,11 @@
-"""The entries of one host in the channel of containers: a map that only this host writes, as a CRDT.
+"""The entries of one host in the channel "tulle-containers": a map that only that host writes, as a CRDT.
 
 Each change gets the host's next version, and the higher version of an entry wins. A removal leaves a
-tombstone. To limit their number, the host raises its *floor*, which says: every entry up to this version is
-removed, unless it is listed here. So a floor travels only in a complete list of the host's entries, while a
-single change travels alone, and costs the same however many containers the host has.
+tombstone. To get rid of tombstones, the host raises its *floor*, a version that is sent only with the
+complete list of its entries. A receiver deletes every entry that the list lacks and whose version is at most
+the floor.
+
+An ordinary change is sent alone and without a floor, so its cost does not grow with the number of containers.
 """
 
 from collections.abc import Mapping
@@ -12,7 +14,7 @@ from typing import NamedTuple
 
 HASH_SIZE = 8
 _ENTRY_OVERHEAD = 64
-"""Bytes that count for an entry beside its key and body, so that a limit on bytes limits their number too."""
+"""Bytes that are added to the size of each entry, so that a size limit also limits the number of entries."""
 
 
 class Entry(NamedTuple):
@@ -30,6 +32,8 @@ class Update(NamedTuple):
 
 
 class HostEntries:
+    """One copy of a host's map. To merge another copy, compute its ``news``, and ``apply`` them."""
+
     def __init__(self) -> None:
         self.entries: dict[str, Entry] = {}
         self.floor = 0
@@ -41,10 +45,13 @@ class HostEntries:
         self._hash = 0  # the XOR of the entries' hashes
 
     def news(self, entries: Mapping[str, Entry], floor: int | None) -> Update | None:
-        """What another copy changes here; None if nothing. With a ``floor``, ``entries`` are complete."""
+        """The update that merges received ``entries`` into this copy; None if they change nothing.
+
+        ``floor`` is None unless ``entries`` are the host's complete list.
+        """
         new_floor = max(self.floor, floor or 0)
         changes: dict[str, Entry | None] = {}
-        if floor is not None:
+        if floor is not None:  # up to the floor, delete tombstones and the entries that the list lacks
             for key, entry in self.entries.items():
                 if entry.version <= floor and (key not in entries or not entry.body):
                     changes[key] = None

@@ -1,9 +1,10 @@
 """The values that a host gossips about itself, its containers and its claims.
 
-They are encoded as maps, and hosts pass on the bytes that they got. So a new fact is a new field with a
-default, which the previous release ignores. A new member of an enum hides the whole value from it.
+They are encoded as maps, and hosts pass on the bytes that they got. So add a new fact as a new field with a
+default, which the previous release ignores. Beware of new members in an enum: the previous release cannot
+decode a value that uses one, and ignores that whole value.
 
-``host`` is not encoded: the channel sets it when it reads a value.
+The field ``host`` is not encoded: the channel sets it when it reads a value. "0.16" is that release of tulle.
 """
 
 from enum import StrEnum
@@ -45,7 +46,7 @@ class EndpointRecord(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=Tr
     has_ipv6: bool = False
     """It also has the IPv6 addresses that follow from ``addresses``."""
     holder: str = ""
-    """The container ID in its DNS records; "" while it can have none."""
+    """The container ID in its DNS records; "" while it cannot have DNS records."""
     domain: str = ""
     """The DNS domain of its network, such as "shop.tulle.internal."; "" if its host has no DNS."""
     names: tuple[str, ...] = ()
@@ -96,9 +97,9 @@ class ContainerRecord(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=T
     is_second_copy: bool = False
     """Another host has the data of its service, so it has no DNS names and no published ports."""
     is_single: bool = False
-    """``project up`` has started it here because no other host seemed to have its service."""
+    """Its service is meant to run once: ``project up`` started it here as no other host seemed to have it."""
     volumes: tuple[str, ...] = ()
-    """The named volumes that it mounts without keeping data in them. The claims list the others."""
+    """The named volumes that it mounts without keeping data in them. Volumes with data are in the claims."""
     endpoints: tuple[EndpointRecord, ...] = ()
 
     @property
@@ -126,6 +127,8 @@ class ContainerRecord(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=T
 
 
 class ClaimKind(StrEnum):
+    """What a ``Claim`` states, and what its ``subject`` is."""
+
     DATA = "data"
     """The subject is a service with local data."""
     PROJECT = "project"
@@ -133,16 +136,18 @@ class ClaimKind(StrEnum):
     PORT = "port"
     """The subject is a published port, such as "443/tcp"."""
     UNCLAIMED = "unclaimed"
-    """A *notice*: the subject is a volume with files that no host has claimed. It owns nothing, but stops a
-    first start on other hosts."""
+    """A *notice*: the subject is a volume with files that no host has claimed. A notice owns nothing, but
+    keeps other hosts from starting first with an empty copy of the volume."""
     LATECOMER = "latecomer"
-    """Like a notice, but another host had the volume first, so it stops nothing."""
+    """Like a notice, but another host had the volume first, so this claim blocks no host."""
     OUTDATED = "outdated"
-    """The subject is a service whose ``volumes`` on this host have lost. Only a command revives them."""
+    """The subject is a service whose ``volumes`` on this host have lost against another host's copy. Only a
+    user's command puts them back into use."""
     LOST = "lost"
-    """Stands in for the claim in ``about``, whose host has left with the data or an outdated copy."""
+    """Replaces the claim in ``about``, whose host has left the cluster with the data or an outdated copy."""
     ENDED = "ended"
-    """Cancels the claim in ``about`` until its host has heard of that. Only a claim's host can remove it."""
+    """Cancels another host's claim in ``about``. Only that host can remove its claim, so this one stays until
+    that host has learned of the cancellation."""
 
 
 class Location(msgspec.Struct, frozen=True):
@@ -160,7 +165,7 @@ class Storage(StrEnum):
     NAMED = "named"
     DIRECTORY = "directory"
     CONTAINER = "container"
-    """An anonymous volume, or the container of a data store itself. It ends with the container."""
+    """An anonymous volume, or the file system of a data store's container. It is lost with the container."""
 
 
 class Volume(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -174,12 +179,12 @@ class Volume(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     shown: str = ""
     """For messages, such as "the volume shop_data"."""
     locations: tuple[Location, ...] = ()
-    """Where its host has it; empty if that is not known."""
+    """Where the data is on the claiming host; empty if that is not known."""
     is_awaited: bool = False
-    """A user has moved its claim to a host on which no container has used it yet."""
+    """A user has moved the claim to another host, where no container has used the volume yet."""
 
     def overlaps(self, other: Volume) -> bool:
-        """Whether both are the same data. A directory includes those below it, unless it is the root."""
+        """Whether both are the same data. A directory, except the project root, includes those below it."""
         if self.key and self.key == other.key:
             return True
         ours, theirs = f"{self.path}/", f"{other.path}/"
@@ -189,9 +194,9 @@ class Volume(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 class Claim(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """A host's statement that something belongs to a Compose project there. It outlasts the containers.
 
-    ``claims.py`` decides between rival claims. A first claim has ``generation`` 1, and a takeover exceeds all
-    that its host knows. A host that joins with its containers, or returns after its removal, has generation
-    0.
+    ``claims.py`` decides between rival claims, first of all by the higher ``generation``. A first claim has
+    generation 1. A takeover gets a higher generation than any that its host knows. A host that joins with its
+    containers, or returns after its removal, claims with generation 0.
     """
 
     host: PeerName = UNKNOWN_PEER
@@ -200,7 +205,7 @@ class Claim(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     subject: str = ""
     generation: int = 1
     detail: str = ""
-    """What the kind needs to know, or to tell users, such as a mount or a directory."""
+    """A text that depends on the kind, such as a mount or a directory. Messages may show it."""
     volumes: tuple[Volume, ...] | None = None
     """The data that it is about. None if 0.16 has written it, so read it with ``claims.volumes_of``."""
     locations: tuple[Location, ...] = ()
@@ -210,10 +215,10 @@ class Claim(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     has_older_data: bool = False
     """A named volume had files before the container that made the claim, so it is not a new, empty copy."""
     tenure: int = 0
-    """Grows with the time for which its service has run."""
+    """Grows with the time for which its service has run. It decides between otherwise equal claims."""
     is_shared: bool = False
-    """Its service ran on several hosts under a release that allowed that. It excludes only hosts without a
-    claim."""
+    """Its service ran on several hosts under a release that allowed that. So the claim blocks only hosts
+    that have no claim of their own."""
     is_upgraded: bool = False
     """It dates from 0.16, where services on different hosts could claim the same volume."""
     is_job: bool = False
@@ -223,13 +228,13 @@ class Claim(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     is_released: bool = False
     """On OUTDATED and ENDED: a user has given up the copy, and no other copy is known to have replaced it."""
     previous_host: PeerName = UNKNOWN_PEER
-    """The peer ID under which its host has made it, if the host has another ID now."""
+    """The peer ID under which the host made this claim, if the host has another ID now."""
     about: Claim | None = None
     """On LOST and ENDED: another claim, with its ``host``. ``detail`` has the name of that host."""
 
     @property
     def service(self) -> str:
-        """The subject may also have a container name and a host name, by which 0.16 compares claims."""
+        """The first word of ``subject``. A container name and a host name may follow, which 0.16 compares."""
         return self.subject.partition(" ")[0]
 
     @property
@@ -246,4 +251,4 @@ class HostRecord(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     uid: int = 0
     """Its UID in the topology, which changes with each start of the daemon."""
     published_addresses: str | None = None
-    """Its ``--published-addresses``, with commas. None from 0.16, and until it has inherited the option."""
+    """Its ``--published-addresses``, with commas. None from 0.16, and until the host inherits the option."""

@@ -1,11 +1,15 @@
-"""Gossips and stores the entries of all hosts, without reading their bodies.
+"""Gossips and stores the container records and claims of all hosts, as bytes. ``channel`` decodes them.
+
+Each host writes one map of versioned entries (``host_entries``). A map has a *floor*: an entry up to that
+version is removed unless the complete map lists it.
 
 A message is a byte for its format, and a MessagePack array of ``[peer ID, floor, {key: [version, body]}]``.
-The floor is nil unless the host's entries are complete. For the mesh, the key of a single entry is the pair
-of peer ID and key, and the key of a host's complete entries is its peer ID.
+The floor is nil unless the message has the host's complete map. The keys that this channel gives to the mesh
+have two forms: ``(peer ID, key)`` stands for a single entry, and a peer ID for a host's complete map.
 
-A host that has left the cluster is *erased*: any host may raise its floor above all its entries. That floor
-is not part of the complete state or the digests. It is sent in reply to a copy of the erased entries.
+When a host has left the cluster, any other host may *erase* it, by raising the floor of its map above all
+entries. The floor of an erased host is left out of ``encode_all`` and the digests. It is sent again only to a
+host that turns out to still have the erased entries.
 """
 
 import math
@@ -31,23 +35,26 @@ FORMAT = 1
 KIND = "container-record"
 """The kind of the stored records: an entry under "PEER KEY", and a host's floor under "PEER"."""
 MAX_HOST_BYTES = 2 << 20
-"""The limit for what a host writes: several thousand containers. A copy may have twice as much, because it
-can miss removals."""
+"""The limit for what a host writes: several thousand containers. Another host's copy of the map may be twice
+as large, because that host may have missed removals."""
 MAX_BYTES = 128 << 20
 MAX_HOSTS = 8192
-"""The limits for all entries. Any member can invent peer IDs, so those outside the topology get only half."""
+"""The limits for all maps together. Any member can invent peer IDs, so the map of a peer ID outside the
+topology may grow only while less than half of each limit is used."""
 MAX_KEY_LENGTH = 1024
 SAVE_DELAY = 5.0
 """Seconds for which changes gather before they are stored, so that no container's start waits for them."""
 _MESSAGE_BYTES = 256 << 10
-"""A message takes no further host when it has reached this size."""
+"""Once a message has reached this size, the entries of further hosts go into the next message."""
 _ERASED_AHEAD = 1 << 16
-"""Versions by which an erasure also covers what the removed host writes before it hears of that. Otherwise
-its claims could come back in their old generation."""
+"""An erasure raises the floor this far above the host's last version. So it also covers what the host writes
+before it learns of its removal. Otherwise the host's claims could come back with their old generation."""
 _FINGERPRINT_SIZE = HASH_SIZE + 6  # with the peer ID
 
 
 class _Part(NamedTuple):
+    """One host's entries in a message."""
+
     host: PeerName
     floor: int | None
     entries: dict[Annotated[str, msgspec.Meta(min_length=1, max_length=MAX_KEY_LENGTH)], Entry]
@@ -59,7 +66,10 @@ class _Part(NamedTuple):
 
 
 def restore(key: str, value: bytes) -> tuple[PeerName, str, Entry]:
-    """A stored record's host, key and entry; a floor is the version under the key "". Raises ValueError."""
+    """Decode a stored record into its host, key and entry. Raises ValueError.
+
+    A host's floor is returned as the version of an entry with the key "".
+    """
     host, _, entry_key = key.partition(" ")
     entry = msgspec.msgpack.decode(value, type=Entry)
     if not is_peer(int(host)) or not is_version(entry.version):
@@ -68,17 +78,17 @@ def restore(key: str, value: bytes) -> tuple[PeerName, str, Entry]:
 
 
 class Replica(ABC):
-    """The base of the channel of containers. A subclass writes this host's entries, and reads all bodies."""
+    """This host's copy of all maps. ``ContainersChannel`` extends it to write and decode the entries."""
 
     def __init__(self, me: PeerName) -> None:
         self.outbox: list[Outgoing] = []
         self.generation = 0
         """Increases with every change."""
         self._me = me
-        self._hosts: dict[PeerName, HostEntries] = {}  # only those with entries
+        self._hosts: dict[PeerName, HostEntries] = {}  # only the hosts with entries
         self._erased = RemovedRecords[PeerName, int](MAX_HOSTS)  # the floor of each host without entries
         self._topology: Mapping[PeerName, PeerSummary] = {}
-        self._size = 0  # of all entries
+        self._size = 0  # the bytes of all entries
         self._fingerprints: dict[PeerName, bytes] = {}
         self._digest = b""  # empty after a change
         self._unsaved: dict[str, Entry | None] = {}  # by the key of the stored record
@@ -90,7 +100,7 @@ class Replica(ABC):
 
     @abstractmethod
     def _correct(self, theirs: Update) -> None:
-        """Another host has a copy of this host's entries that would change them."""
+        """Called if another host's copy of this host's own entries is newer. ``theirs`` is the difference."""
 
     # -- calls of the node -----------------------------------------------------------------------------------
 
@@ -130,10 +140,11 @@ class Replica(ABC):
     def encode_some(self, dialect: str, keys: Keys, now: Instant) -> list[bytes]:
         parts: dict[PeerName, _Part] = {}
         for key in keys:
-            if isinstance(key, int):
+            if isinstance(key, int):  # a host's complete map
                 known = self._entries_of(host := PeerName(key))
                 if known.last_version:
                     parts[host] = _Part(host, known.floor, dict(sorted(known.entries.items())))
+        # Single entries, unless their host's complete map is sent anyway.
         for host, name in sorted(key for key in keys if isinstance(key, tuple) and key[0] not in parts):
             if (entry := self._entries_of(host).entries.get(name)) is not None:
                 parts.setdefault(host, _Part(host, None, {})).entries[name] = entry
@@ -156,7 +167,7 @@ class Replica(ABC):
             update = known.news(entries, floor)
             received |= {host} if floor is not None else {(host, key) for key in entries}
             if update is None:
-                if entries and not known.entries:
+                if entries and not known.entries:  # the sender still has the entries of an erased host
                     outdated.add(host)
             elif host == self._me:
                 self._correct(update)
@@ -186,10 +197,11 @@ class Replica(ABC):
             return NO_KEYS if theirs == self.digest(False, now) else None
         if len(theirs) % _FINGERPRINT_SIZE:
             raise BadMessage("a digest of the containers is cut off")
-        same = {theirs[at : at + _FINGERPRINT_SIZE] for at in range(0, len(theirs), _FINGERPRINT_SIZE)}
-        listed = (PeerName(int.from_bytes(fingerprint[HASH_SIZE:])) for fingerprint in same)
+        received = {theirs[at : at + _FINGERPRINT_SIZE] for at in range(0, len(theirs), _FINGERPRINT_SIZE)}
+        listed = (PeerName(int.from_bytes(fingerprint[HASH_SIZE:])) for fingerprint in received)
         erased = (host for host in listed if self._erased.get(host) is not None)
-        return frozenset((*erased, *(host for host, ours in self._fingerprints.items() if ours not in same)))
+        differing = (host for host, ours in self._fingerprints.items() if ours not in received)
+        return frozenset((*erased, *differing))
 
     # -- inside ----------------------------------------------------------------------------------------------
 
@@ -203,7 +215,7 @@ class Replica(ABC):
         self._unsaved.clear()
 
     def _entries_of(self, host: PeerName) -> HostEntries:
-        """A new object if the host has no entries."""
+        """A host's map. For a host without entries, this is a temporary empty map with its last floor."""
         if (known := self._hosts.get(host)) is None:
             known = HostEntries()
             known.floor = known.last_version = self._erased.get(host) or 0

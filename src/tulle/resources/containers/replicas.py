@@ -1,4 +1,4 @@
-"""The containers of Compose services as the placement, ``tulle project ls`` and ``status`` see them."""
+"""Summarizes the containers of Compose services, for ``placement``, ``tulle project ls`` and ``status``."""
 
 from collections.abc import Iterable, Mapping, Sequence
 
@@ -9,7 +9,7 @@ from tulle.resources.containers.record import Claim, ContainerRecord
 
 
 class Host(msgspec.Struct, frozen=True, kw_only=True):
-    """``connected``: gossip reaches it. ``has_failed``: not even its containers are reachable."""
+    """A host. ``connected``: gossip reaches it. ``has_failed``: even its containers are unreachable."""
 
     id: PeerName
     name: str
@@ -19,7 +19,7 @@ class Host(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Replica(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """A container that has run for a service. Hosts exchange it, so only add fields with defaults."""
+    """A container that has run for a service. Hosts exchange this type, so new fields need defaults."""
 
     host: PeerName = UNKNOWN_PEER
     id: str
@@ -30,12 +30,12 @@ class Replica(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     runs: bool = False
     is_ready: bool = False
     has_failed: bool = False
-    """It has exited with an error, and no user has stopped it. Gossip has neither this nor ``has_data``."""
+    """It exited with an error, and no user stopped it. Gossiped records lack this and ``has_data``."""
     has_data: bool = False
 
 
 def recorded(records: Iterable[ContainerRecord]) -> list[Replica]:
-    """The Compose replicas that gossip knows. It lacks sidecars, and jobs that ran for only a moment."""
+    """The Compose replicas in gossiped records. Sidecars, and jobs that ran only briefly, have no record."""
     return [
         Replica(
             host=record.host,
@@ -53,8 +53,11 @@ def recorded(records: Iterable[ContainerRecord]) -> list[Replica]:
 
 
 class ServiceRow(msgspec.Struct, frozen=True, kw_only=True):
-    """A row of ``tulle project ls``. ``state`` is "running", "unreachable", "failed", "stopped" or "no
-    container". ``data``: what it has claimed, on the hosts in ``owners``."""
+    """A row of ``tulle project ls``.
+
+    ``state`` is "running", "unreachable", "failed", "stopped" or "no container". ``data`` describes the data
+    that is claimed for the service, and ``owners`` are the names of the hosts that claim it.
+    """
 
     project: str
     service: str

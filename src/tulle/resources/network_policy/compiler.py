@@ -1,10 +1,12 @@
 """Compiles Kubernetes NetworkPolicy, Pod and Namespace objects into the ruleset of one node, incrementally:
 the cost of a change depends on its size, not on the cluster's size.
 
-A policy's subjects are this node's pods that it selects. Its rules refer to named sets, of the pods that a
-``Selection`` matches or of the ports with a ``PortName``. The members of these sets are cached, and corrected
-only for the addresses whose holder, the Pod that has the address, has changed. A *sandbox* is a pod's network
-namespace on this node, which the CNI plugin has connected. Addresses are IPv4 addresses as integers.
+A policy's *subjects* are the pods on this node that it selects. Its rules refer to named sets. A set contains
+either the pods that match a ``Selection``, or the container ports that have a ``PortName``. The members of
+these sets are cached. After a change, only the affected addresses are tested again.
+
+Addresses are IPv4 addresses as integers, and the holder of an address is the Pod that has it. A *sandbox* is
+a pod's network namespace on this node, which the CNI plugin has connected.
 """
 
 from collections.abc import Iterable, Mapping, Sequence
@@ -22,7 +24,7 @@ MAX_SINGLE_UPDATES = 200
 
 
 class PolicyCompiler:
-    """Takes changes in any order; None is a deleted object. ``ruleset`` returns their result."""
+    """Call the ``set_*`` methods in any order, with None for a deleted object, and then ``ruleset``."""
 
     def __init__(self, node: str, reserved: Sequence[Subnet] = ()) -> None:
         """``reserved``: see ``KnownNodes``."""
@@ -34,7 +36,7 @@ class PolicyCompiler:
         self._selections: dict[str, tuple[Selection, frozenset[int]]] = {}
         self._port_names: dict[str, tuple[PortName, frozenset[int]]] = {}
         self._last_holders: dict[int, Pod] = {}  # ``_index.holders`` as of the last ``_update_sets``
-        self._released: dict[int, Pod] = {}  # these two are for ``take_address_changes``
+        self._released: dict[int, Pod] = {}  # this and ``_assigned`` are for ``take_address_changes``
         self._assigned: set[int] = set()
 
     def set_pod(self, key: str, pod: Pod | None) -> None:
@@ -73,13 +75,17 @@ class PolicyCompiler:
         return self._index.holders.get(address)
 
     def take_address_changes(self) -> tuple[dict[int, Pod], set[int]]:
-        """Since the last call: the pods that released addresses, and the addresses that pods have now."""
+        """Returns the changes since the last call.
+
+        These are the released addresses, each with its previous pod, and the changed addresses that have a
+        pod.
+        """
         changes = self._released, self._assigned
         self._released, self._assigned = {}, set()
         return changes
 
     def listed_by(self, address: int) -> tuple[str, ...]:
-        """The keys of the Pod objects with this address. Another thread may ask while changes are made."""
+        """The keys of the Pod objects with this address. Safe to call while another thread makes changes."""
         return self._index.listed_by.get(address, ())
 
     def problems(self) -> list[Problem]:
@@ -101,7 +107,9 @@ class PolicyCompiler:
         port_sets: dict[str, frozenset[int]] = {}
         isolated = {direction: self._unknown_sandboxes() for direction in DIRECTIONS}
         for translation in self._translations.values():
-            if subjects := self._members(translation.subjects, translation.selection):  # it applies here
+            if subjects := self._members(
+                translation.subjects, translation.selection
+            ):  # it selects a pod here
                 policies |= translation.policies
                 for policy in translation.policies.values():
                     isolated[policy.direction] |= subjects
@@ -130,10 +138,11 @@ class PolicyCompiler:
         )
 
     def _unknown_sandboxes(self) -> set[int]:
-        """Any policy might select them, so they get no connections."""
+        """The sandboxes without a known Pod. Any policy might select such a pod, so it is isolated."""
         return {address for address in self._index.sandboxes if address not in self._index.holders}
 
     def _members(self, name: str, definition: SetDefinition) -> frozenset[int]:
+        """The members of a set, which are computed and cached on first use."""
         if isinstance(definition, frozenset):
             return definition
         if isinstance(definition, Selection):
@@ -171,6 +180,7 @@ class PolicyCompiler:
 
 
 def _ports(port: PortName, addresses: Iterable[int], holders: Mapping[int, Pod]) -> frozenset[int]:
+    """The members that the pods at these addresses contribute to the set of a named port."""
     return frozenset(
         port_member(address, number)
         for address in addresses

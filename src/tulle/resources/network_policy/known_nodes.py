@@ -1,9 +1,13 @@
 """Decides what an ``ipBlock`` of a Kubernetes NetworkPolicy means for the addresses of nodes.
 
-Users know a node by its ``InternalIP``. But it connects to pods from its address on the pod network, which
-tulle adds, and most of its services listen there too. So an ingress block that contains the ``InternalIP``
-also admits that address. An egress block that lacks the ``InternalIP`` also excludes that address. Other
-addresses of a node, such as a virtual IP, are ordinary addresses.
+Users know a node by its ``InternalIP``. But tulle also gives the node an address on the pod network. The node
+connects to pods from that address, and most of its services listen there too. So the pod network address is
+treated like the ``InternalIP``:
+
+- An ingress block that contains the ``InternalIP`` also admits the pod network address.
+- An egress block that lacks the ``InternalIP`` also excludes the pod network address.
+
+Other addresses of a node, such as a virtual IP, get no special treatment.
 
 ``with_prefix`` gives the IPv6 address that corresponds to an IPv4 address of the pod network.
 """
@@ -24,10 +28,10 @@ _MAX_CACHED = 256
 
 
 class KnownNodes:
-    """The nodes at one time. ``own_ips``: the ``InternalIP``s of this node.
+    """A snapshot of the nodes' addresses. ``own_ips``: the ``InternalIP``s of this node.
 
     ``reserved``: the subnets from which tulle adds addresses to this node. The module ``translation`` uses
-    them to tell those addresses from the node's others.
+    them to tell tulle's addresses from the node's other addresses.
 
     Each result takes a pass over all nodes, and many namespaces have the same blocks, so results are cached.
     """
@@ -67,4 +71,5 @@ class KnownNodes:
 
 
 def _contain(blocks: Blocks, *addresses: Address) -> bool:
+    """Whether any of the addresses is in any of the blocks."""
     return any(address in block for block in blocks for address in addresses)

@@ -1,8 +1,8 @@
 """Indexes Kubernetes pods by address and by label, to evaluate the selectors of NetworkPolicies.
 
-For this node, the sandboxes decide which pod holds an address: the API server learns of their addresses late,
-and may forget a pod that still runs. For other nodes, the Pod objects decide. An address that two of them
-list belongs to neither.
+For pods on this node, the sandboxes (their network namespaces) decide which pod holds an address. The API
+server learns these addresses late, and may forget a pod that still runs. For pods on other nodes, the API
+server's Pod objects decide. An address that two Pod objects list belongs to neither.
 """
 
 from collections import defaultdict
@@ -23,14 +23,14 @@ class Sandbox(NamedTuple):
 
 
 class PodIndex:
-    """The methods that change something return the addresses whose ``holders`` entry may have changed."""
+    """``holders`` has the pod of each address. The ``set_*`` methods return the affected addresses."""
 
     def __init__(self, node: str) -> None:
         self._node = node
         self.holders: dict[int, Pod] = {}  # by IPv4 address, as a number
-        self.sandboxes: Mapping[int, Sandbox] = {}  # likewise
+        self.sandboxes: Mapping[int, Sandbox] = {}  # by IPv4 address, too
         self.listed_by: dict[int, tuple[str, ...]] = {}
-        """The keys of the Pod objects with each address. Tuples, which the garbage collector skips."""
+        """The keys of the Pod objects with each address, as tuples, which the garbage collector skips."""
         self._flannel_subnets: Sequence[IPv4Network] = ()
         self._pods: dict[str, Pod] = {}  # all Pod objects, by key
         self._namespace_labels: dict[str, Mapping[str, str]] = {}
@@ -75,7 +75,10 @@ class PodIndex:
         return affected
 
     def set_flannel_subnets(self, subnets: Sequence[IPv4Network]) -> set[int]:
-        """This node's pods in these subnets have no sandbox, and are peers like the pods of other nodes."""
+        """Set the subnets that flannel still serves during a migration.
+
+        This node's pods in them have no sandbox in tulle, so they are treated like the pods of other nodes.
+        """
         if subnets == self._flannel_subnets:
             return set()
         self._flannel_subnets = subnets
@@ -95,7 +98,7 @@ class PodIndex:
         return selection.pods.matches(pod.metadata.labels)
 
     def selected(self, selection: Selection) -> frozenset[int]:
-        """Tests only the smallest group of pods that must contain all selected pods."""
+        """The addresses of the selected pods. For speed, only the smallest known superset is tested."""
         if isinstance(selection.namespaces, str):
             in_namespaces = self._in_namespace.get(selection.namespaces, set())
         else:
@@ -122,14 +125,14 @@ class PodIndex:
             is_on_flannel = any(IPv4Address(address) in subnet for subnet in self._flannel_subnets)
             needs_sandbox = pods[0].spec.node_name == self._node and not is_on_flannel
             return None if needs_sandbox else pods[0]
-        # A sandbox keeps its pod, even if that is deleted or another pod gets its name.
+        # A sandbox keeps its pod, even if the Pod object is deleted or another pod gets its name.
         holder, pod = self.holders.get(address), self._pods.get(sandbox.pod_key)
         if pod is None or pod.spec.node_name != self._node:
             return holder
         return pod if holder is None or holder.runtime_uid == pod.runtime_uid else holder
 
     def _set_holder(self, address: int, pod: Pod | None) -> bool:
-        """Whether that was a change."""
+        """Set the pod of an address, and update the indexes. Returns whether the pod has changed."""
         before = self.holders.pop(address, None)
         if before is not None:
             _discard(self._in_namespace, before.metadata.namespace, address)
@@ -144,7 +147,7 @@ class PodIndex:
 
 
 def _ipv4_addresses(pod: Pod | None) -> set[int]:
-    """kubelet reports both addresses of a pod, even in a cluster with one IP version."""
+    """A pod's IPv4 addresses. kubelet reports both IP versions, even in a single-stack cluster."""
     parsed = map(parse_ip_address, pod.addresses if pod is not None else ())
     return {int(address) for address in parsed if isinstance(address, IPv4Address)}
 

@@ -1,6 +1,6 @@
 """The compiled policies of one node: values that ``host/firewall/kubernetes`` writes to nftables.
 
-Sets list a pod by its IPv4 address as an integer. Its IPv6 address is the same under a fixed prefix.
+Sets list a pod by its IPv4 address as an integer. Its IPv6 address is that address under a fixed prefix.
 
 The structs have ``gc=False``: there can be thousands of policies, and Python's garbage collector stops all
 threads while it scans them.
@@ -38,7 +38,10 @@ class PortRange(Struct, frozen=True, gc=False):
 
 
 class NamedPort(Struct, frozen=True, gc=False):
-    """``destinations`` names a set whose members are made by ``port_member``."""
+    """A port that a policy gives by name. Its number can differ between pods.
+
+    ``destinations`` is the name of the set with each pod's address and port number (``port_member``).
+    """
 
     protocol: str
     destinations: str
@@ -70,7 +73,7 @@ class CompiledPolicy(Struct, frozen=True, gc=False):
 
 class Ruleset(NamedTuple):
     """All that one node enforces: the policies that select its pods, and the address sets that they refer to.
-    A policy's name changes with its content.
+    ``policies`` and the sets are keyed by generated names. A policy's name changes with its content.
 
     ``isolated`` has the pods that may only have the connections that a policy allows, ``isolated_veths``
     their host-side veths, and ``namespaces`` their Kubernetes namespaces. A set that has not changed is the
@@ -136,13 +139,14 @@ class Ruleset(NamedTuple):
 
 
 class Verdict(NamedTuple):
-    """``policies``: the policies that allow a connection, or else the policies that isolate the pod."""
+    """The decision about a connection. ``policies`` are those that allow it, or else that isolate the pod."""
 
     allowed: bool
     policies: tuple[str, ...]
 
 
 def port_member(address: int, port: int) -> int:
+    """A pod's address and a port number as one member of a set in ``Ruleset.port_sets``."""
     return address << 16 | port
 
 

@@ -1,10 +1,11 @@
 """Translates one NetworkPolicy into rules, and the definitions of the sets to which they refer.
 
-What cannot be understood allows nothing, and is reported.
+A part of a policy that tulle cannot understand allows nothing, and is reported as a problem.
 
 Users allow or deny a node by putting its ``InternalIP`` into an ``ipBlock``. But tulle gives a node further
-addresses, such as 169.254.53.53, its pods' default gateway. So a rule with blocks is adjusted to treat these
-like the ``InternalIP``. Such a translation sets ``depends_on_nodes``, and is repeated when nodes change.
+addresses, such as 169.254.53.53, its pods' default gateway. So a rule with an ``ipBlock`` is adjusted to
+treat these addresses like the ``InternalIP``. Its translation then sets ``depends_on_nodes``, and the
+compiler translates the policy again when nodes change.
 """
 
 from collections.abc import Iterator, Sequence
@@ -60,7 +61,8 @@ SetDefinition = Selection | PortName | frozenset[int]
 class Translation:
     """The compiled form of one NetworkPolicy.
 
-    ``policies`` has an entry for each direction of the policy, by a name that follows from its content.
+    ``policies`` has an entry for each direction of the policy, and ``sets`` the definitions of the sets that
+    the entries refer to. The keys of both are names that contain a hash of the value.
     """
 
     def __init__(self, policy: NetworkPolicy, nodes: KnownNodes) -> None:
@@ -82,7 +84,7 @@ class Translation:
         listed = rule.sources if direction == "Ingress" else rule.destinations
         peers = tuple(part for peer in listed for part in self._peer(peer)) if listed else _EVERYWHERE
         ports = tuple(port for written_port in rule.ports if (port := self._port(written_port)))
-        if not peers or (rule.ports and not ports):  # none of them was understood
+        if not peers or (rule.ports and not ports):  # no peer, or no port, was understood
             return
         blocks = tuple(peer for peer in peers if isinstance(peer, AddressRange))
         if not listed or not blocks:
@@ -109,7 +111,8 @@ class Translation:
             return
         nodes = self._define(excluded) if excluded else ""
         yield AllowRule(blocks, rule.ports, excludes_own_node, nodes)
-        # That excludes all addresses of this node. Allow those again that tulle has not added.
+        # ``excludes_own_node`` excludes all addresses of this node, but only tulle's should be excluded. So a
+        # second rule allows the blocks again, without the subnets that tulle's addresses come from.
         if excludes_own_node and (rest := _subtract(blocks, self._nodes.reserved)):
             yield AllowRule(rest, rule.ports, excluded_nodes=nodes)
         if pods := tuple(peer for peer in rule.peers if isinstance(peer, str)):  # selectors are not narrowed
@@ -138,7 +141,7 @@ class Translation:
         return PortRange(protocol, port.port, port.end_port or port.port or _MAX_PORT)
 
     def _define(self, definition: SetDefinition) -> str:
-        """Equal definitions get the same name, so policies share their sets."""
+        """Add a set to ``sets``, and return its name. Equal sets get one name, so policies share them."""
         kind = {Selection: "pods", PortName: "ports", frozenset: "nodes"}[type(definition)]
         name = f"{kind}-{_digest(msgspec.json.encode(definition, order='sorted'))}"
         self.sets[name] = definition
