@@ -25,7 +25,7 @@ Description = Mapping[str, Any]  # the parsed JSON of an engine's network file
 
 
 class EngineFiles:
-    """Paths are relative to ``root``."""
+    """Finds and changes files below ``root``. A ``place`` is a path relative to ``root``."""
 
     def __init__(self, root: Path) -> None:
         self.root = root
@@ -41,7 +41,10 @@ class EngineFiles:
         return (path for place in places if (path := self.root / place).is_dir())
 
     def change(self, path: Path, content: str | bytes | Path | None, mode: int = 0o644) -> None:
-        """Write a file, make it a link to a path, or remove it (None). An error is logged once."""
+        """Write ``content`` to a file. A ``Path`` makes it a symbolic link instead, and None removes it.
+
+        An error is added to ``errors``, and logged once.
+        """
         try:
             data = content.encode() if isinstance(content, str) else content
             if data is None:
@@ -66,7 +69,7 @@ class EngineFiles:
 
 
 class NetworkFiles(NamedTuple):
-    """The network files of an engine. ``unreadable`` has the reason for each file that describes none."""
+    """An engine's network files: the content of each valid file, and the reason for each invalid file."""
 
     described: dict[Path, Description]
     unreadable: dict[Path, str]
@@ -106,7 +109,7 @@ def _has(path: Path, content: bytes | Path) -> bool:
 
 
 def second_name(network: str, shared: str) -> str:
-    """The name of an isolated network in an engine where a local network has its name.
+    """The name, such as ``shop.tulle``, that an isolated network gets if the engine has a local ``shop``.
 
     ``shared`` is the name of the shared network.
     """
@@ -123,10 +126,13 @@ def copy_suffix(name: str) -> str:
 def names_here(
     networks: Iterable[Network], shared: str, others: Container[str], ours: Container[str]
 ) -> dict[str, Network]:
-    """The isolated networks by their names in an engine. ``others``: the names of the engine's local
-    networks.
+    """Choose the names of the isolated networks in an engine. Returns the networks by these names.
 
-    A network keeps its ``second_name`` if that is among ``ours``, because stopped containers refer to it.
+    ``others``: the names of the engine's local networks. ``ours``: the names that tulle's networks have
+    there.
+
+    A network gets its ``second_name`` if a local network has the same name. It keeps the second name even
+    after that local network is gone, because stopped containers refer to it.
     """
     found = {}
     for network in networks:

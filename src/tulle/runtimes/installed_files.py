@@ -1,8 +1,8 @@
 """Installs the CNI and netavark plugins, and the network configurations, where container engines look.
 
 Files are written only for engines that are installed, or for CNI if a user asks for it. The module
-``plugins`` calls this only in the daemon with the default control socket, which the plugins use. It does so
-every minute, because an engine may be installed later.
+``plugins`` calls ``update`` every minute, because an engine may be installed later. The plugins connect to
+the default control socket, so a daemon with another socket installs nothing.
 """
 
 import re
@@ -25,8 +25,10 @@ _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,199}\Z")
 
 
 class InstalledFiles:
-    """``name`` is the shared network's name in engines. ``cni``: whether there are networks for CNI; None:
-    only if they are installed already. ``has_pods``: this host is a Kubernetes node.
+    """Combines ``CniFiles`` and ``PodmanFiles``, and reports their state for ``tulle status``.
+
+    ``name`` is the shared network's name in engines. ``cni``: whether to write CNI network configurations;
+    with None, only if they are installed already. ``has_pods``: this host is a Kubernetes node.
     """
 
     def __init__(
@@ -65,7 +67,7 @@ class InstalledFiles:
         return found
 
     def for_podman(self, container: str) -> str:
-        """How to connect a container if it is a Podman container; "" if Podman is not installed."""
+        """Advice on how to connect a container, in case it is Podman's; "" if Podman is not installed."""
         if not self._podman.exists or self._program is None:
             return ""
         if self._podman.has_plugin or (self._cni.has_networks and self._podman.uses_cni):
@@ -74,8 +76,8 @@ class InstalledFiles:
 
     @property
     def problems(self) -> list[Problem]:
-        """Which networks are outdated or have another name in an engine of this host."""
-        outdated = [
+        """The network files that cannot be updated, the ignored options, and the renamed networks."""
+        found = [
             Problem(
                 Code.REPAIR_FAILED,
                 f"the networks in {directory} cannot be updated: {cause}",
@@ -83,7 +85,7 @@ class InstalledFiles:
             )
             for directory, cause in self._unwritable.items()
         ]
-        outdated += [
+        found += [
             Problem(
                 Code.REPAIR_FAILED,
                 f"the network file {path} {reason}",
@@ -91,13 +93,13 @@ class InstalledFiles:
             )
             for path, reason in self._unreadable.items()
         ]
-        outdated += [
+        found += [
             Problem(
                 Code.SETTING_IGNORED, f"the option {option} of the Podman network {name} is ignored", advice
             )
             for name, option, advice in self._podman.ignored()
         ]
-        return outdated + [
+        return found + [
             Problem(
                 Code.NETWORK_RENAMED,
                 f"{engine} here has a network {name} of its own, so the {name} of all hosts is called {here}",
@@ -116,8 +118,9 @@ class InstalledFiles:
         return {name: network.id for name, network in (self._cni.offered | self._podman.offered).items()}
 
     def install_plugins(self) -> None:
-        """Install the plugins of the engines that are there. The service may be unable to create some
-        directories.
+        """Install the plugins for the engines on this host.
+
+        The daemon's service may be unable to create some directories. Such errors are not raised.
         """
         if self._program is not None:
             self._cni.install(self._program)

@@ -64,7 +64,7 @@ class Plugins(Feature):
         self._polled_mtimes: list[int] = []
         """The modification times of the engines' directories at the last poll."""
         self._applied_mtimes: list[int] = []
-        """The times for which ``update`` last ran."""
+        """The polled modification times that ``update`` has already handled."""
 
     @property
     def installed(self) -> list[str]:
@@ -81,10 +81,10 @@ class Plugins(Feature):
         return self._files.for_podman(container) if self._files is not None else ""
 
     def problems(self) -> list[Problem]:
-        """Which networks have another name in an engine, and what has failed in Podman."""
-        renamed = self._files.problems if self._files is not None else []
+        """The problems with the engines' network files, and the failures in Podman."""
+        of_files = self._files.problems if self._files is not None else []
         networks = {self._core.options.plugin_name, *self._offered}
-        return [*renamed, *self.podman.problems(), *self.podman.failed_restarts.problems(networks)]
+        return [*of_files, *self.podman.problems(), *self.podman.failed_restarts.problems(networks)]
 
     async def netavark(self, arguments: Sequence[str], text: bytes) -> tuple[bool, bytes]:
         """Handle a call of Podman's plugin: see ``Netavark.call``."""
@@ -104,7 +104,7 @@ class Plugins(Feature):
             self.update()
 
     async def start(self) -> None:
-        """Install the plugins. From now on, follow what users do with networks and names in the runtimes."""
+        """Install the plugins. From now on, watch the engines for changes of networks and containers."""
         spawn = self._core.runner.spawn
         spawn(KilledContainers(self._core.containers).check.run(immediately=False))
         spawn(self.connecting.stale_endpoints.run())
@@ -123,8 +123,8 @@ class Plugins(Feature):
         spawn(Check("the plugin of engines", self.update, _NEW_ENGINES_INTERVAL).run(immediately=False))
 
     def _update_needs(self, names: set[str]) -> bool:
-        """Note the networks that Podman's containers use, so that no host prunes them. Returns whether any
-        is an isolated tulle network.
+        """Advertise the networks that Podman's containers use, so that no host prunes them. Returns whether
+        any of them is an isolated tulle network.
         """
         if not self._has_started or self._core.runner.node.networks is None:
             return False
@@ -134,16 +134,18 @@ class Plugins(Feature):
     def _reconcile(self, files: InstalledFiles) -> None:
         """Poll the engines' files. A change of networks is applied once it is stable for two polls."""
         before, self._polled_mtimes = self._polled_mtimes, files.changes()
-        if before == self._polled_mtimes != self._applied_mtimes:
+        is_stable = before == self._polled_mtimes
+        if is_stable and self._polled_mtimes != self._applied_mtimes:
             self.update()
-            self._applied_mtimes = self._polled_mtimes  # not newer times: they may include a user's change
+            # Do not read the times again: they could include a user's change that ``update`` has not seen.
+            self._applied_mtimes = self._polled_mtimes
 
     def update(self) -> None:
         """Install the files for new engines and networks, and follow a user's removal of a network.
 
         Podman does not tell plugins that a user removes a network (``NetworkRemove`` in Podman 5.8's
-        libnetwork/netavark/config.go). So a missing file removes the network on all hosts, unless a host
-        needs it.
+        libnetwork/netavark/config.go). So if a network's file is missing, the network is removed on all
+        hosts, unless a host still needs it.
         """
         if self._files is None:
             return

@@ -1,5 +1,5 @@
 """The daemon's side of the CNI plugin (``host/programs/plugin.c``).
 
-``protocol`` translates the plugin's calls. ``files`` installs the plugin, and writes network configurations
-only if a user wants them, because runtimes may make them their default.
+``protocol`` translates the plugin's calls. ``files`` installs the plugin and the network configurations. It
+writes the configurations only on a user's request, because a runtime may make one its default network.
 """

@@ -1,7 +1,8 @@
-"""What a runtime or a configuration asks of a plugin by CNI's conventions (CONVENTIONS.md of CNI 1.1).
+"""The optional fields of a CNI call, ``runtimeConfig`` and ``args``, as in CONVENTIONS.md of CNI 1.1.
 
-A runtime passes a part of ``runtimeConfig`` only if the configuration names that capability. Whatever it
-passes takes effect or is refused, except for mere information such as ``cgroupPath``.
+They ask for things like a fixed address or a bandwidth limit. A runtime passes a field of ``runtimeConfig``
+only if the network configuration lists it as a capability. tulle either applies such a field or refuses the
+call. It ignores only informational fields, such as ``cgroupPath``.
 """
 
 from typing import Annotated, Any
@@ -10,7 +11,7 @@ import msgspec
 
 
 class RuntimeConfig(msgspec.Struct, rename="camel"):
-    """``aliases``: a list by the convention; Podman 4 passes a list for each network."""
+    """The field ``runtimeConfig``. ``aliases`` should be a list, but Podman 4 passes one per network."""
 
     ips: list[str] = []
     mac: str = ""
@@ -23,7 +24,7 @@ class RuntimeConfig(msgspec.Struct, rename="camel"):
     infiniband: str = msgspec.field(name="infinibandGUID", default="")
 
     def rate(self, direction: str) -> int:
-        """The limit in bits per second; 0: none."""
+        """The bandwidth limit for "ingress" or "egress" in bits per second; 0 without a limit."""
         return _any_case(self.bandwidth).get(f"{direction}rate", 0)
 
     def aliases_on(self, network: str) -> list[str]:
@@ -33,14 +34,12 @@ class RuntimeConfig(msgspec.Struct, rename="camel"):
 
     def resolver_settings(self) -> dict[str, list[str]]:
         """``dns`` in the form of a plugin's result."""
-        given, names = (
-            _any_case(self.dns),
-            {"servers": "nameservers", "searches": "search", "options": "options"},
-        )
+        given = _any_case(self.dns)
+        names = {"servers": "nameservers", "searches": "search", "options": "options"}
         return {in_result: given[name] for name, in_result in names.items() if given.get(name)}
 
     def refusal(self, limits_bandwidth: bool, lacks_portmap: bool) -> str:
-        """Why some of it would have no effect, with the remedy; "" if all of it applies."""
+        """The error message for a field that tulle cannot apply; "" if it can apply all fields."""
         if self.port_mappings and lacks_portmap:
             return "no port can be published without the CNI plugin portmap; install it, as in /opt/cni/bin"
         if (self.rate("ingress") or self.rate("egress")) and not limits_bandwidth:
@@ -64,5 +63,5 @@ class Arguments(msgspec.Struct):
 
 
 def _any_case[T](fields: dict[str, T]) -> dict[str, T]:
-    """Runtimes differ in the case of the keys."""
+    """The fields with their keys in lower case, because runtimes capitalize them differently."""
     return {key.lower(): value for key, value in fields.items()}

@@ -15,8 +15,11 @@ _MAX_LABEL_LENGTH = 63
 class Allocation(NamedTuple):
     """The DNS identity of a Nomad allocation (one running instance of a group).
 
-    ``names``: the group, the group with its job, and a truncated ID, which marks it as a container that other
-    jobs must not resolve. ``project``: a DNS label that no other job has.
+    ``names``: for the group ``web`` of the job ``shop``, these are ``web``, ``shop-web``, and a hash that
+    looks like a truncated container ID. That ID marks the allocation as a container that other jobs must not
+    resolve.
+
+    ``project``: a DNS label that no other job has.
     """
 
     names: tuple[str, ...]
@@ -31,7 +34,7 @@ def allocation_of(arguments: Mapping[str, str], container_id: str) -> Allocation
     namespace = arguments.get("NOMAD_NAMESPACE", _DEFAULT_NAMESPACE)
     owner = [job] if namespace == _DEFAULT_NAMESPACE else [namespace, job]
     project = "_".join(owner)
-    if not all(map(_PLAIN.match, owner)):
+    if not all(map(_PLAIN.match, owner)):  # ``_label`` could make two jobs equal, so add a hash
         project = f"{_label(project)[:48]}_{_digest(f'{namespace}/{job}')}"
     return Allocation((group, _label("-".join([*owner, group])), _digest(container_id)), project)
 

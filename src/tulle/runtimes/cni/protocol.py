@@ -1,6 +1,7 @@
 """Translates the calls of CNI runtimes (specification 0.3 to 1.1).
 
-A call is the environment and the standard input of the plugin; the response is its standard output.
+The plugin executable forwards its environment and standard input to the daemon, where ``Cni.call`` handles
+them. The plugin prints the response on its standard output.
 """
 
 import os
@@ -31,15 +32,16 @@ FAILED, MISSING = 100, 101
 """Error codes of this plugin: the request failed; CHECK found a difference."""
 
 PIN_REQUEST = Path("/run/tulle/pin-namespaces")
-"""A daemon in a container creates this file, because it sees only the namespaces in /run/netns. The plugin
-then bind-mounts others at ``_PINNED``, from ADD until DEL. Unlike a descriptor, a mount outlasts
-the daemon."""
+"""A daemon that runs in a container sees only the network namespaces in /run/netns, and creates this file to
+say so. The plugin then bind-mounts any other namespace at ``_PINNED``, from ADD until DEL. Unlike a file
+descriptor, a mount survives a restart of the daemon."""
 _PINNED = "/run/netns/tulle-{}"
 _CONTAINER_ID = re.compile(r"[^/]{1,200}\Z")
 
 _VALID = "cni.dev/valid-attachments"
 _NETWORK_KEYS = "network", "tulle.network"  # keys that resemble these are taken for typos of "network"
 _RESTRICTION = re.compile(r"(tulle.)?(closed|default.?deny|internal)", re.IGNORECASE)
+"""Keys with which a user might try to restrict a network. They are not CNI settings, so they are refused."""
 _DEFAULT_ROUTE = {4: "0.0.0.0/0", 6: "::/0"}
 _LOOKS_LIKE_ID = re.compile(r"(.*-)?[0-9a-f]{12,64}\Z")
 
@@ -52,9 +54,14 @@ class Attachment(msgspec.Struct):
 
 
 class Configuration(msgspec.Struct):
-    """The configuration of the plugin. ``network``: the name of an isolated network; None: the shared
-    network. ``allow``: the network policy of its containers. ``keys``: the file's keys, from ``parse``,
-    except restrictions that are turned off. ``portmap`` False: no plugin maps ports."""
+    """The plugin's configuration, which the runtime passes on standard input.
+
+    ``network``: the name of an isolated network; None for the shared network. ``allow``: the allow rules for
+    its containers. ``portmap``: False if no plugin in the chain maps ports.
+
+    ``keys``: all keys of the configuration, which ``parse`` lists so that typos can be found. A
+    ``_RESTRICTION`` with the value false is harmless, and is not listed.
+    """
 
     version: str = msgspec.field(name="cniVersion", default="1.0.0")
     name: str = ""
@@ -84,7 +91,7 @@ class Cni:
         self._shared = shared
 
     async def call(self, environment: Mapping[str, str], text: bytes) -> tuple[bool, bytes]:
-        """Whether the call succeeded, and what the plugin prints."""
+        """Handle one call. Returns whether it succeeded, and what the plugin prints."""
         version = VERSIONS[-1]
         try:
             configuration = parse(text)
@@ -102,7 +109,7 @@ class Cni:
             for name in ("CNI_CONTAINERID", "CNI_NETNS", "CNI_IFNAME"):
                 if not environment.get(name):
                     raise CniError(WRONG_ENVIRONMENT, f"{command} needs {name}")
-        # ``disconnect_if`` tests each endpoint's ``place``: (container id + ``_copy_suffix``, interface).
+        # In DEL and GC, ``place`` identifies an endpoint: (container id + ``_copy_suffix``, interface name).
         match command:
             case "ADD":
                 if reason := config.runtime.refusal(self._has_pods, lacks_portmap=not config.portmap):
@@ -115,7 +122,7 @@ class Cni:
                     response["dns"] = {"search": self._connecting.search_domains()}
                 response["dns"] = response["dns"] | config.dns | config.runtime.resolver_settings()
                 return response
-            case "DEL":  # also without a namespace, and after an ADD that failed
+            case "DEL":  # must work even without a namespace, and after an ADD that failed
                 ident, interface = environment.get("CNI_CONTAINERID", ""), environment.get("CNI_IFNAME", "")
                 leaving = (f"{ident}{self._copy_suffix(config)}", interface)
                 await self._connecting.disconnect_if(CNI, config.network, lambda place: place == leaving)
@@ -175,12 +182,12 @@ def connect_request(environment: Mapping[str, str], config: Configuration) -> Co
     """The container that ADD describes. Raises CniError."""
     pairs = [argument.partition("=") for argument in environment.get("CNI_ARGS", "").split(";")]
     _refuse_near_misses(config.keys, [key for key, _, _ in pairs])
-    # Empty rules, as from an unset variable, deny everything.
+    # Empty arguments are ignored, except TULLE_ALLOW: empty rules, as from an unset variable, deny all.
     given = {key: value for key, _, value in pairs if value or key == "TULLE_ALLOW"}
     ident = environment.get("CNI_CONTAINERID", "")
     name = given.get("K8S_POD_NAME") or given.get("NOMAD_GROUP_NAME") or ident
     aliases = config.runtime.aliases_on(config.name)
-    is_id = _LOOKS_LIKE_ID.match(name) and name in ident  # an id makes no DNS name
+    is_id = _LOOKS_LIKE_ID.match(name) and name in ident  # a container id is not registered as a DNS name
     names = aliases if is_id else [name, *aliases]
     if (allocation := allocation_of(given, ident)) is not None:
         names += allocation.names
@@ -206,7 +213,10 @@ def connect_request(environment: Mapping[str, str], config: Configuration) -> Co
 
 
 def _refuse_near_misses(keys: Sequence[str], arguments: Sequence[str]) -> None:
-    """CNI plugins ignore unknown keys, but a typo in these would leave the container open."""
+    """Raise CniError for a configuration key or a CNI argument that looks like a mistyped security setting.
+
+    CNI plugins normally ignore unknown keys, but such a typo would leave the container unprotected.
+    """
     if key := next(filter(_RESTRICTION.fullmatch, [*keys, *arguments]), ""):
         remedy = "use a network from `tulle network create` with --default-deny or --internal"
         raise CniError(WRONG_CONFIGURATION, f"there is no setting {key!r}; {remedy}")
@@ -270,7 +280,7 @@ def parse(text: bytes) -> Configuration:
 
 
 def _without_null(value: Any) -> Any:
-    """The value without empty fields: runtimes in Go write null for an empty list."""
+    """A JSON value without its null fields: runtimes in Go write null for an empty list."""
     if isinstance(value, dict):
         return {key: _without_null(inner) for key, inner in value.items() if inner is not None}
     return [_without_null(inner) for inner in value] if isinstance(value, list) else value

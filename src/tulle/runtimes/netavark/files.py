@@ -1,7 +1,7 @@
 """Installs the netavark plugin for Podman, and writes a Podman network definition for each tulle network.
 
-Definitions with another driver are never changed. If one has the name of an isolated network, the isolated
-network gets a ``second_name`` on this host.
+Definitions with another driver are never changed. If such a definition has the name of an isolated network,
+the isolated network gets another name on this host (``engine_files.second_name``).
 """
 
 import hashlib
@@ -23,7 +23,7 @@ log = logging.getLogger(__name__)
 
 NETWORKS = "etc/containers/networks"
 PLUGINS = ("usr/libexec/netavark", "usr/local/libexec/netavark")
-"""Where the package and other installations put the plugin."""
+"""Where the plugin is: tulle's distribution package uses the first directory, and the daemon the second."""
 
 _PODMAN = ("usr/bin/podman", "usr/local/bin/podman")
 _NETAVARK = (
@@ -64,7 +64,7 @@ class PodmanFiles:
             path = self._files.root / place
             with suppress(FileNotFoundError):
                 key = path, path.stat().st_mtime
-                # Without a version, nothing is cached: a busy host may have timed out.
+                # An unknown version is not cached: ``netavark --version`` may have timed out on a busy host.
                 if key not in self._calls_plugins_cache and (version := _version(path)):
                     self._calls_plugins_cache = {key: version >= _FIRST_NETAVARK}
                 return self._calls_plugins_cache.get(key, False)
@@ -105,7 +105,8 @@ class PodmanFiles:
     def ignored(self) -> list[tuple[str, str, str]]:
         """The options in tulle's definitions that have no effect: the network, the option, and the remedy.
 
-        Reads the files, because ``podman network update`` rewrites one without changing its directory.
+        Reads the files, because ``podman network update`` rewrites a file without changing its directory,
+        so the daemon's polling does not notice it.
         """
         described = read_networks([self._files.root / NETWORKS], "json").described
         return [
@@ -119,11 +120,11 @@ class PodmanFiles:
         """The isolated networks that a user has removed since the last update."""
         removed = [name for name in self.offered if not self._files.exists(f"{NETWORKS}/{name}.json")]
         if len(removed) == len(self.offered) and not self._files.exists(f"{NETWORKS}/{self._shared}.json"):
-            return []  # all were removed, as by `podman system reset`
+            return []  # all files are gone, as after `podman system reset`, which must not affect other hosts
         return [self.offered.pop(name) for name in removed]
 
     def update(self, networks: Iterable[Network]) -> None:
-        """Write the definitions of these networks and of the shared network, and delete tulle's others.
+        """Write the definitions of these networks and of the shared network, and delete tulle's other ones.
 
         A definition that a user has just removed is not written again, so that ``removed_by_user`` finds it.
         """
@@ -167,7 +168,7 @@ def _version(netavark: Path) -> tuple[int, ...]:
 
 
 def podman_network(name: str, network: Network) -> str:
-    """The definition of a network for Podman, which allocates no addresses on it."""
+    """The definition of a network for Podman. It turns Podman's own address allocation off."""
     described = {
         "name": name,
         "id": hashlib.sha256(name.encode()).hexdigest(),

@@ -1,4 +1,4 @@
-"""Translates the networks that users create in Podman. Options that tulle does not support are rejected."""
+"""Translates ``podman network create`` into a ``NetworkRequest``, and rejects unsupported options."""
 
 from collections.abc import Iterator, Mapping
 from typing import Any
@@ -16,7 +16,7 @@ from tulle.resources.labels import is_for_tulle
 _MTU = "mtu"
 """Podman's name of the option."""
 _ISOLATE, _ISOLATING = "isolate", ("true", "strict")
-"""An option of Podman's own networks, and the values that are accepted: tulle's networks are isolated."""
+"""An option of Podman's own networks. These values are accepted, as tulle's networks are always isolated."""
 
 
 class Subnet(msgspec.Struct):
@@ -52,9 +52,9 @@ def network_request(asked: CreatedNetwork) -> NetworkRequest:
     subnet = parse_subnet(subnets[0].subnet) if subnets else None
     gateway = parse_ip(subnets[0].gateway) if subnets and subnets[0].gateway else None
     if subnet is not None and gateway == subnet.network_address + 1:
-        gateway = None  # the usual one, which stands for the host
-    # Podman's API for Docker drops all options but the MTU, and keeps labels (``CreateNetwork`` in its
-    # pkg/api/handlers/compat).
+        gateway = None  # the subnet's first address is the default, and stands for the host
+    # Default deny can also be given as a label, because Podman's Docker-compatible API keeps labels, but
+    # drops all options except the MTU (``CreateNetwork`` in its pkg/api/handlers/compat).
     as_label = {name: value for name, value in (asked.labels or {}).items() if name == options.CLOSED}
     chosen = as_label | dict(_options(asked.options or {}))
     if options.closed(as_label) and not options.closed(chosen):
@@ -74,7 +74,8 @@ def network_request(asked: CreatedNetwork) -> NetworkRequest:
 
 def is_same(wanted: NetworkRequest, there: Network) -> bool:
     """Whether an existing network has everything that a user asks for."""
-    # If the user gave any option besides IPv6, all three must match, including their defaults.
+    # If the user gave any option besides IPv6, then the MTU, multicast and default deny must all match. Those
+    # that the user left out are compared with their default values.
     chosen = [read(wanted.options) for read in (options.mtu, options.multicast, options.closed)]
     other_options = wanted.options.keys() - set(options.IPV6)
     return (
@@ -87,7 +88,7 @@ def is_same(wanted: NetworkRequest, there: Network) -> bool:
 
 
 def changed_settings(description: Mapping[str, Any]) -> list[tuple[str, str]]:
-    """The options without effect that a network's file has got later, each with what to do instead.
+    """The unsupported options that were added to a network's file later, each with what to do instead.
 
     ``podman network update`` changes the file without calling the plugin.
     """
@@ -96,7 +97,7 @@ def changed_settings(description: Mapping[str, Any]) -> list[tuple[str, str]]:
 
 
 def _without_effect(asked: CreatedNetwork) -> Iterator[tuple[str, str]]:
-    """The options that tulle does not have, and what to do instead."""
+    """The given options that tulle does not support, each with what to do instead."""
     subnets = asked.subnets or []
     if any(":" in subnet.subnet for subnet in subnets):
         yield (
@@ -118,6 +119,7 @@ def _without_effect(asked: CreatedNetwork) -> Iterator[tuple[str, str]]:
 
 
 def _options(given: dict[str, str]) -> Iterator[tuple[str, str]]:
+    """Podman's ``--opt`` values under tulle's option names. Raises UserError for an unsupported option."""
     for name, value in given.items():
         if name in (_MTU, *options.ALL):
             yield (MTU[1] if name == _MTU else name), value

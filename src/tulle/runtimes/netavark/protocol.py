@@ -1,6 +1,7 @@
 """Translates the calls of netavark, Podman's network backend (plugin protocol 1.0.0).
 
-A call has the arguments and the standard input of the plugin; the response is its standard output.
+The plugin executable forwards its arguments and standard input to the daemon, where ``Netavark.call`` handles
+them. The plugin prints the response on its standard output.
 """
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence
@@ -21,7 +22,7 @@ from tulle.runtimes.engine_files import second_name
 from tulle.runtimes.netavark.networks import CreatedNetwork, is_same, network_request
 
 OWN_ADDRESSES = {"driver": "none"}
-"""Podman allocates no addresses: it does not know the addresses of other hosts."""
+"""The IPAM options that turn Podman's allocation off, because it does not know other hosts' addresses."""
 
 
 class Network(msgspec.Struct):
@@ -41,7 +42,7 @@ class Options(msgspec.Struct):
 
 
 class Call(msgspec.Struct):
-    """A container, and one of its networks."""
+    """The input of ``setup`` and ``teardown``: a container, and one of its networks."""
 
     container_id: str
     container_name: str
@@ -51,7 +52,7 @@ class Call(msgspec.Struct):
 
 
 class Netavark:
-    """``shared`` is the name of the shared network in Podman, ``create`` creates others."""
+    """``shared`` is the name of the shared network in Podman. ``create`` creates an isolated network."""
 
     def __init__(
         self, connecting: Connecting, shared: str, create: Callable[[NetworkRequest], Awaitable[object]]
@@ -61,7 +62,7 @@ class Netavark:
         self._shared = shared
 
     async def call(self, arguments: Sequence[str], text: bytes) -> tuple[bool, bytes]:
-        """Whether the call succeeded, and what the plugin prints."""
+        """Handle one call. Returns whether it succeeded, and what the plugin prints."""
         try:
             match arguments:
                 case ["create"]:
@@ -98,7 +99,10 @@ class Netavark:
         return {**response, "subnets": None, "dns_enabled": False, "ipam_options": OWN_ADDRESSES}
 
     async def _create_in_turn(self, wanted: NetworkRequest) -> ClusterNetwork | None:
-        """Create a network, or return the network with its name if another host was first."""
+        """Create a network under the cluster-wide creation lock, and return None.
+
+        If another host has meanwhile created a network with that name, return that network instead.
+        """
         lock, find = self._connecting.networks.creation_lock, self._connecting.networks.channel.find
         try:
             await lock.request(wanted.name)
@@ -106,7 +110,7 @@ class Netavark:
                 await self._create_everywhere(replace(wanted, from_engine=True))
                 return None
         except UserError:
-            if find(wanted.name) is None:  # otherwise it has just come from a host without the lock
+            if find(wanted.name) is None:  # otherwise another host has just created it, without the lock
                 raise
         finally:
             lock.release(wanted.name)
@@ -119,7 +123,7 @@ class Netavark:
         return response | {"dns_search_domains": self._connecting.search_domains()}
 
     def _network(self, network: Network) -> str | None:
-        """The name of an isolated network on all hosts; None: the shared network."""
+        """The cluster-wide name of a Podman network ("shop" for "shop.tulle"); None: the shared network."""
         name = network.name
         if name == self._shared:
             return None
@@ -150,7 +154,7 @@ def connect_request(namespace: str, call: Call, network: str | None) -> ConnectR
 
 
 def result(endpoint: Endpoint, gateways: Mapping[int, str]) -> dict[str, Any]:
-    """The response to ``setup``. ``gateways``, by IP version: Podman shows them, and "<nil>" without one."""
+    """The response to ``setup``. ``gateways`` are by IP version; Podman shows "<nil>" for a missing one."""
     subnets = [
         {"ipnet": str(address), "gateway": gateways.get(address.version)}
         for address in endpoint.all_addresses

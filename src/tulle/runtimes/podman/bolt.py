@@ -3,7 +3,7 @@
 The file is a B+ tree of pages. A value can be a bucket, which is another such tree. The layouts follow
 ``Page``, ``Meta``, ``InBucket`` and the page elements in bbolt's internal/common.
 
-In the functions, ``page`` is the byte offset of a tree's root page.
+The structures in the file refer to pages by number. In the functions, ``page`` is a page's byte offset.
 """
 
 import fcntl
@@ -15,9 +15,9 @@ from contextlib import contextmanager
 from pathlib import Path
 
 _PAGE = struct.Struct("=8xHH4x")
-"""Flags, and the number of elements that follow."""
+"""The header of a page: its flags, and the number of elements that follow."""
 _META = struct.Struct("=8xI4xQ24xQ")
-"""After the header of the first two pages: the size of pages, the root, and the number of the transaction."""
+"""The content of each of the first two pages: the page size, the root's page number, the transaction ID."""
 _BRANCH = struct.Struct("=IIQ")
 """An element of a branch page: the distance to its key, the key's size, and the number of the child page."""
 _LEAF = struct.Struct("=4xIII")
@@ -26,11 +26,15 @@ _BUCKET = struct.Struct("=Q8x")
 """The number of a bucket's root page; 0 for an inline bucket, whose only page follows this header."""
 _IS_BRANCH = 1
 _MAX_DEPTH = 32
-_PAUSE = 0.005
+_PAUSE = 0.005  # seconds between attempts to lock the file
 
 
 def read_value(file: Path, keys: Sequence[bytes], timeout: float) -> bytes | None:
-    """The value at a path: bucket names, and then its key. Blocking. Raises OSError and ValueError."""
+    """Read one value; None if it does not exist. Blocking. Raises OSError and ValueError.
+
+    ``keys`` are the names of the nested buckets, followed by the value's key. ``timeout``: the seconds to
+    wait while Podman has locked the file.
+    """
     with _opened(file, timeout) as data:
         page_size, root = _root(data)
         return _value(data, page_size, root, keys)
@@ -94,7 +98,7 @@ def _root(data: mmap.mmap) -> tuple[int, int]:
 def _page_of(data: mmap.mmap, page_size: int, bucket: int) -> int:
     """The offset of the tree of the bucket at this offset."""
     root: int = _BUCKET.unpack_from(data, bucket)[0]
-    return page_size * root or bucket + _BUCKET.size
+    return page_size * root or bucket + _BUCKET.size  # a root of 0 marks an inline bucket
 
 
 def _descend(data: mmap.mmap, page_size: int, page: int, path: Sequence[bytes]) -> int | None:
@@ -129,13 +133,14 @@ def _items(data: mmap.mmap, page_size: int, page: int, depth: int = 0) -> Iterat
 
 
 def _elements(data: mmap.mmap, page_size: int, page: int) -> Iterator[tuple[bytes, slice | int]]:
-    """Each key of one page: in a leaf with the position of its value, in a branch with the page below."""
+    """Each key of one page, with its value's position (in a leaf) or its child's offset (in a branch)."""
     flags, count = _PAGE.unpack_from(data, page)
     element = _BRANCH if flags & _IS_BRANCH else _LEAF
     for at in range(page + _PAGE.size, page + _PAGE.size + count * element.size, element.size):
-        distance, key_size, last = element.unpack_from(data, at)
+        distance, key_size, size_or_child = element.unpack_from(data, at)
         end = at + distance + key_size
-        yield data[at + distance : end], slice(end, end + last) if element is _LEAF else page_size * last
+        key = data[at + distance : end]
+        yield key, slice(end, end + size_or_child) if element is _LEAF else page_size * size_or_child
 
 
 def _find(data: mmap.mmap, page_size: int, page: int, key: bytes) -> slice | None:

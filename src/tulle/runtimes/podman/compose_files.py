@@ -1,11 +1,12 @@
-"""Finds a default deny in a project's Compose files that has not reached tulle.
+"""Detects that Podman has dropped the default-deny option of a network in a project's Compose files.
 
-``podman compose`` usually runs Docker Compose, and Podman's API for Docker drops a network's ``driver_opts``
-(``CreateNetwork`` in its pkg/api/handlers/compat). The network would be open. Only the files show what the
-user asked for.
+``podman compose`` usually runs Docker Compose, and Podman's Docker-compatible API drops a network's
+``driver_opts`` (``CreateNetwork`` in its pkg/api/handlers/compat). tulle would then create the network
+without default deny, and only the Compose files show what the user asked for. Podman keeps a network's
+labels, so the user can give the setting as a label too.
 
-Most projects have neither the option nor an include. Their files are not parsed, because PyYAML is slow to
-import and to run, and refuses a few files that Compose accepts.
+Most projects have neither the option nor an ``include``. Their files are only searched as text, because
+PyYAML is slow to import and to run, and refuses a few files that Compose accepts.
 """
 
 import os
@@ -21,15 +22,18 @@ _PODMAN_COMPOSE = "io.podman.compose.project"
 _ROOTS = ("", "/proc/1/root")
 """Where the host's paths are. The daemon has its own /tmp under systemd, and its own root in a container."""
 _DESCRIPTORS = ("/dev/fd/", "/dev/std", "/proc/")
-"""Paths that meant an open file of Compose, as with ``-f <(...)``. Here they would mean the daemon's."""
+"""Paths of Compose's own file descriptors, as with ``-f <(...)``. Here they would open the daemon's files."""
 _INCLUDE = re.compile(r"""\binclude["']?\s*:""")
 MAX_FILES, MAX_SIZE = 200, 1 << 20
 """A project with more files, or more bytes in a file, counts as unreadable."""
 
 
 def dropped(labels: Mapping[str, str]) -> int | None:
-    """How many default-deny networks the files of a container's project ask for; 0 if each has the label,
-    which Podman keeps. None if a file cannot be read. Blocking."""
+    """Check the Compose files of the container with these labels. Blocking.
+
+    If a network has default deny only as an option, which Podman drops, returns the number of all
+    default-deny networks in the files. Otherwise returns 0, or None if a file cannot be read.
+    """
     files, directory = labels.get(f"{PROJECT}.config_files"), labels.get(f"{PROJECT}.working_dir", "")
     if files is None or _PODMAN_COMPOSE in labels:
         return 0
@@ -66,17 +70,18 @@ def _included(text: str, directory: str) -> Iterator[tuple[str, str]]:
 
 
 def _count_dropped(texts: Iterable[str]) -> int:
-    """See ``dropped``. The order of the files is ignored, so a label counts only if no file withdraws it."""
+    """See ``dropped``. The order of the files is ignored, so a label applies only if no file overrides it."""
     from tulle.runtimes.podman.compose_yaml import parse
 
     networks = [network for text in texts for network in parse(text)[1]]
-    options: dict[str, set[str]] = {}
+    options: dict[str, set[str]] = {}  # the values of the default-deny option, by network
     for network in networks:
         if is_default_deny(network.options):  # a variable counts as true, so that it fails closed
             options.setdefault(network.name, set()).add(network.options[CLOSED])
     by_option, by_label, withdrawn = options.keys(), set[str](), set[str]()
     for network in networks:
         label = network.labels.get(CLOSED)
+        # A label with a variable may be false, unless the option has the very same text.
         is_unknown = label is not None and "$" in label and options.get(network.name) != {label}
         if is_default_deny(network.labels) and not is_unknown:
             by_label.add(network.name)
@@ -91,7 +96,7 @@ def _join(directory: str, path: str) -> str:
 
 
 def _read(path: str) -> str | None:
-    """None if the file is on a remote client, was removed, or is a pipe."""
+    """The text of a file; None if it cannot be read, for example on a remote client, or if it is a pipe."""
     for root in _ROOTS if path.startswith("/") and not path.startswith(_DESCRIPTORS) else ():
         if os.path.isfile(root + path):
             try:

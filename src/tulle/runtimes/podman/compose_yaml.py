@@ -1,4 +1,4 @@
-"""Reads the includes and the networks of one Compose file.
+"""Reads the includes and the networks of one Compose file, for ``compose_files``.
 
 It works on PyYAML's nodes, because they keep Compose's tags ``!reset`` and ``!override``, and repeated keys.
 """
@@ -33,7 +33,7 @@ class _Loader(yaml.BaseLoader):
 
 
 def parse(text: str) -> tuple[list[Include], list[NetworkDefinition]]:
-    """Variables are not expanded. Raises ValueError."""
+    """The includes and the networks in a file's text. Variables are not expanded. Raises ValueError."""
     try:  # unlike Compose, PyYAML refuses tabs between tokens (``scan_to_next_token`` in its scanner.py)
         documents = [_mapping(node) for node in yaml.compose_all(text.replace("\t", " "), _Loader)]
         includes = [_include(item) for document in documents for item in _items(document.get("include"))]
@@ -64,7 +64,7 @@ def _settings(node: Node | None) -> dict[str, str]:
 
 
 def _mapping(node: Node | None) -> dict[str, Node]:
-    """With its merge keys ``<<`` resolved; empty for any other kind of node."""
+    """A mapping's entries, with its merge keys ``<<`` resolved; empty for any other kind of node."""
     pairs = [(_text(key), value) for key, value in node.value] if isinstance(node, MappingNode) else []
     merged: dict[str, Node] = {}
     for other in (item for key, value in pairs if key == "<<" for item in reversed(_items(value))):

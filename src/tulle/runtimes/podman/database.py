@@ -51,7 +51,7 @@ class Mount(msgspec.Struct, frozen=True):
 
 
 class PortMapping(msgspec.Struct, frozen=True):
-    """``range`` ports from ``container_port`` on. ``protocol`` is a list with commas."""
+    """One ``-p``. ``range`` counts the ports from ``container_port`` on. ``protocol`` may be "tcp,udp"."""
 
     container_port: int = 0
     host_ip: str = ""
@@ -73,7 +73,11 @@ class Spec(msgspec.Struct, frozen=True):
 
 
 class Config(msgspec.Struct, frozen=True):
-    """The immutable configuration of a container. The infra container of a ``pod`` has the pod's network."""
+    """The immutable configuration of a container.
+
+    ``is_infra``: it is the infra container of its ``pod``, and has the pod's network. ``network_of``: the ID
+    of the container whose network namespace it uses; "" if it has its own.
+    """
 
     id: str = ""
     name: str = ""
@@ -141,6 +145,7 @@ class State(msgspec.Struct, frozen=True):
         return self.started_at != "" and not self.started_at.startswith("0001-")
 
     def has_any(self, addresses: Iterable[IPv4Interface]) -> bool:
+        """Whether Podman has stored any of these addresses for the container."""
         stored = {
             subnet.ipnet
             for network in (self.networks or {}).values()
@@ -156,8 +161,8 @@ class _NetworkOptions(msgspec.Struct):
 
 
 class _Networks(msgspec.Struct, rename="camel"):
-    """The networks in a container's configuration: before Podman 6, and since (``ContainerNetworkConfig`` in
-    its libpod/container_config.go)."""
+    """The networks in a container's configuration: ``new_networks`` before Podman 6, and ``ordered_networks``
+    since (``ContainerNetworkConfig`` in its libpod/container_config.go)."""
 
     new_networks: dict[str, _NetworkOptions] | None = None
     ordered_networks: list[_NetworkOptions] | None = None
@@ -178,7 +183,7 @@ class Database:
         self.storage = storage
 
     def version(self) -> list[tuple[Path, int]]:
-        """Changes whenever Podman writes."""
+        """A value that changes whenever Podman writes: the database files with their modification times."""
         files = self._files(_SQLITE) + self._files(f"{_SQLITE}-wal") + self._files(_BOLT)
         return [(file, file.stat().st_mtime_ns) for file in files]
 
@@ -229,8 +234,11 @@ class Database:
         ]
 
     def image_labels(self, image_id: str) -> list[tuple[str, str]]:
-        """All keys with a text in the configuration of an image, whose author chooses its form. Podman also
-        finds labels under "labels", and under keys that are there twice."""
+        """A superset of an image's labels: every key with a string value, at any depth of its configuration.
+
+        Reading only "Labels" would miss some. The image's author chooses the form of the JSON, and Podman
+        also accepts "labels", and keys that occur twice.
+        """
         found: list[tuple[str, str]] = []
 
         def note(pairs: list[tuple[str, object]]) -> None:
@@ -255,6 +263,7 @@ class Database:
         return rows
 
     def _value(self, table: str, key: str, bucket: bytes, field: bytes, column: str = "ID") -> bytes | None:
+        """An object's JSON: from ``table`` in SQLite, or else from ``bucket``/``key``/``field`` in Bolt."""
         for (text,) in self._query(f"SELECT JSON FROM {table} WHERE {column} = ?", key):
             return text
         values = (

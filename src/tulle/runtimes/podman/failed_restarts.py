@@ -1,9 +1,13 @@
-"""Reports containers that stay down despite their restart policy. Podman never repeats a failed start
+"""Reports containers that stay down despite their restart policy. Podman never retries a failed start
 (``handleRestartPolicy`` in Podman 5.8's libpod/container_internal.go).
 
-The daemon restarts such containers for Docker, but not for Podman. Podman has no service that always runs,
-and a container that `podman start` creates would inherit the daemon's sandbox. Also, Podman's database is
-the same whether a user has stopped a container before or after a failed start.
+The daemon restarts such containers for Docker, but not for Podman, for two reasons:
+
+- Podman has no service that always runs. The daemon would have to run `podman start` itself, and the
+  container would inherit the daemon's sandbox.
+- Podman's database does not show whether a user stopped a container before or after the failed start.
+
+A *sidecar* is a container that uses the network namespace of another container, its *owner*.
 """
 
 import re
@@ -18,7 +22,7 @@ RESTART_TIME = 10.0
 
 _NETWORK_ERROR = re.compile('"tulle" failed|^starting some containers')
 """Podman stores errors only as text. This matches a failed plugin (netavark's ``PluginDriver``), and a
-sidecar's failed owner (``startDependencies`` in Podman 5.8's libpod)."""
+sidecar whose owner has failed to start (``startDependencies`` in Podman 5.8's libpod)."""
 
 Stopped = Sequence[tuple[Config, State, Networks]]
 
@@ -29,7 +33,7 @@ class FailedRestarts:
     def __init__(self) -> None:
         self._grace = GracePeriod(RESTART_TIME)
         self._networks: dict[str, Networks] = {}
-        """By container name."""
+        """The networks of the containers whose grace period has expired, by container name."""
 
     def update(self, stopped: Stopped) -> None:
         """Takes the result of ``awaiting_restart``. Each exit of a container has its own grace period."""

@@ -1,8 +1,8 @@
 """Notices Podman containers that have exited without a report, and whose network namespace remains.
 
-If a container is killed together with everything that would report its exit, Podman keeps the namespace until
-a user starts or removes it (without conmon's exit file, ``checkExitFile`` in Podman 5.8's libpod takes it as
-running). So the container has exited if no process is in its namespace.
+A container can be killed together with ``conmon``, the process that would report its exit. Without conmon's
+exit file, Podman takes the container for running (``checkExitFile`` in Podman 5.8's libpod), and keeps its
+namespace until a user starts or removes the container. So this module looks for namespaces without a process.
 """
 
 import asyncio
@@ -27,7 +27,7 @@ class KilledContainers:
     """Removes the DNS names of containers that have no processes in two consecutive checks, until they run
     again. Meanwhile the names are kept in the ``aliases`` of the container's stored ``Attachment``.
 
-    They keep their interface, because Podman uses it again.
+    The containers keep their interface, because Podman uses it again at their next start.
     """
 
     def __init__(self, containers: Containers) -> None:
@@ -64,8 +64,8 @@ class KilledContainers:
 
 
 def _without_processes(references: dict[str, str]) -> set[str]:
-    """The containers whose namespace has no process. A namespace that is gone is noticed elsewhere."""
-    # 0 is the inode of a namespace that is gone.
+    """The IDs of the containers whose namespace has no process. ``references``: the namespaces by ID."""
+    # ``_inode`` is 0 for a namespace that is gone. Other code handles that case, so 0 is treated as used.
     used = {0, *(_inode(path / "ns/net") for path in Path("/proc").iterdir() if path.name.isdecimal())}
     return {
         ident

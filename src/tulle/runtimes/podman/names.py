@@ -1,5 +1,5 @@
-"""Makes DNS names follow ``podman rename``. Podman does not tell plugins of it, so the names come from its
-database.
+"""Makes DNS names follow ``podman rename``. Podman does not tell plugins about a rename, so the new name
+comes from its database.
 """
 
 from tulle.core.containers import Containers
@@ -8,7 +8,10 @@ from tulle.runtimes.podman.inventory import PodmanInventory
 
 
 class PodmanNames:
-    """An infra container keeps the name of its pod, which cannot be renamed."""
+    """Compares the names of running containers with Podman's database, whenever that has changed.
+
+    A pod's infra container is skipped: tulle knows it by the name of its pod, and pods cannot be renamed.
+    """
 
     def __init__(self, containers: Containers, podman: PodmanInventory) -> None:
         self._containers, self._podman = containers, podman
@@ -18,7 +21,7 @@ class PodmanNames:
     async def _reconcile(self) -> None:
         names = {config.id: config.name for config, _ in self._podman.running() if not config.is_infra}
         for record in self._containers.attachments:
-            if record.kind.routed and (name := names.get(record.runtime_id)):
+            if record.kind.routed and (name := names.get(record.runtime_id)):  # routed: CNI or netavark
                 # The name in the kernel and the stored name differ if a daemon was killed during a rename.
                 for former in {record.container.name, *record.names[:1]} - {name}:
                     await self._containers.rename(record.container.id, former, name)

@@ -10,15 +10,19 @@ from tulle.runtimes.engine_files import second_name
 
 
 class PodmanNeeds:
-    """``shared`` is the name of the shared network."""
+    """Translates Podman's network names into the IDs of tulle networks, and passes these to ``LocalNeeds``.
+
+    A network is *offered* while tulle has a definition of it installed in an engine. ``shared`` is the name
+    of the shared network.
+    """
 
     def __init__(self, networks: IsolatedNetworks, needs: LocalNeeds, shared: str) -> None:
         self._networks, self._shared = networks, shared
         self.local = needs
-        self._offered_before: Mapping[str, str] = {}
+        self._offered_before: Mapping[str, str] = {}  # ``offered`` of the previous ``update``
 
     def forget(self, network_id: str) -> None:
-        """Podman has removed a network. So it has no containers, even if an earlier list still has some."""
+        """Stop needing a network that Podman has removed, even if the last ``update`` still listed it."""
         self.local.forget(network_id)
         self._offered_before = {
             name: ident for name, ident in self._offered_before.items() if ident != network_id
@@ -27,9 +31,10 @@ class PodmanNeeds:
     def update(self, names: Set[str], offered: Mapping[str, str]) -> None:
         """Set the networks that Podman's containers use now.
 
-        ``names``: the networks of all containers. ``offered``: the IDs of tulle's networks in Podman.
+        ``names``: the network names of all containers. ``offered``: the IDs of the offered networks, by name.
 
-        A network that another host has just pruned is no longer offered, so its last name applies too.
+        A network that another host has just pruned is no longer offered, but containers may still use its
+        name. So the names from the previous call are recognized too.
         """
         # Networks that are still needed but no longer offered, under both names that Podman may have for
         # them.

@@ -1,5 +1,8 @@
 """Derives the health and run state of Podman containers and pods, which decide whether they get new clients.
-Reading health blocks, and raises ``READ_ERRORS``.
+
+The functions about health read Podman's files, so they block, and raise ``database.READ_ERRORS``.
+
+An *application* is any container except a pod's infra container and its init containers.
 """
 
 import os
@@ -30,7 +33,7 @@ def starts_healthy(config: Config) -> bool:
 
 
 def are_healthy(members: Members) -> bool:
-    """Whether an application runs, all running ones pass their checks, and no service is down."""
+    """Whether at least one application runs, each running one passes its check, and none ``_is_down``."""
     applications = [(config, state) for config, state in members if not (config.is_infra or config.init_type)]
     return any(state.runs for _, state in applications) and all(
         _passes_check(config, state) if state.runs else not _is_down(config, state)
@@ -39,9 +42,10 @@ def are_healthy(members: Members) -> bool:
 
 
 def _is_down(config: Config, state: State) -> bool:
-    """Whether a stopped container is a service that its pod lacks, and not a job that has ended.
+    """Whether a stopped container is a service that its pod now lacks, rather than a job that has finished.
 
-    A job may inherit a health check from its image, so the check alone does not tell.
+    A pending restart marks a service. A health check alone does not, because a job may inherit one from its
+    image. So a container with a check must also have failed, been stopped by a user, or been unhealthy.
     """
     if should_run(config, state):
         return True
@@ -61,5 +65,6 @@ def _passes_check(config: Config, state: State) -> bool:
     status = health_status(config, state)
     if status in ("healthy", "unhealthy"):
         return status == "healthy"
-    # Podman runs checks from systemd timers. Without those, the first result would never come.
+    # There is no result yet. Podman runs checks from systemd timers, so without an interval or without
+    # systemd, the first result would never come. Such a container is treated as healthy.
     return not (config.healthcheck.interval and os.path.isdir(_SYSTEMD))

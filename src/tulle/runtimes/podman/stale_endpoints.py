@@ -1,10 +1,15 @@
 """Disconnects the containers that Podman has removed from a network while tulle's daemon was down. Podman's
 teardown calls succeed even if no daemon gets them.
 
-Podman lists a network for a container before it calls the plugin, and stores the addresses afterwards
-(``NetworkConnect`` in Podman 5.8's libpod/networking_common.go). So an endpoint stays while Podman has its
-address, or while its network is listed and its namespace is mounted. A sidecar can keep the namespace of an
-exited container alive, and with it the veth, so the kernel does not report that exit.
+To connect a container, Podman first adds the network to the container's list, then calls the plugin, and then
+stores the addresses (``NetworkConnect`` in Podman 5.8's libpod/networking_common.go). So a missing address
+alone does not make an endpoint stale. An endpoint stays in either of two cases:
+
+- Podman has stored its address.
+- Podman lists its network, and the container's namespace is still mounted.
+
+The mount is checked because the kernel does not report every exit. Another container that shares the
+namespace of an exited container keeps that namespace alive, and with it the veth.
 
 ``kind.routed`` marks the ``Attachment`` records of the CNI and netavark plugins.
 """
@@ -55,7 +60,7 @@ class StaleEndpoints:
 
     async def _reconcile_namespace(self, namespace: str) -> None:
         """Remove the endpoints in one network namespace that Podman no longer has. The caller holds the
-        namespace's lock, so the database is read after its last endpoint was set up.
+        namespace's lock, so no endpoint is being set up there while the database is read.
         """
         records = [record for record in self._containers.attachments.of(namespace) if record.kind.routed]
         if not records:
@@ -65,6 +70,7 @@ class StaleEndpoints:
         except READ_ERRORS as error:
             raise UserError(unreadable(error)) from error
         unconfirmed = [record for record in records if not state.has_any(record.addresses)]
+        # If Podman has none of the addresses, the whole container may have exited.
         if unconfirmed == records and await uncancelled(self._containers.end_if_gone(namespace)):
             return
         for record in unconfirmed:
@@ -93,6 +99,7 @@ class StaleEndpoints:
         return network.name if network.isolated else self._shared
 
     def _is_listed(self, record: Attachment, network: Network, listed: set[str]) -> bool:
+        """Whether an endpoint's network is among the names that Podman has ``listed`` for the container."""
         own_names = self._name(network), second_name(self._name(network), self._shared)
         # The suffix marks an endpoint of a CNI configuration that a user has copied under another name.
         return any(

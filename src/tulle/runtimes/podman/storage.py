@@ -1,9 +1,9 @@
 """Finds the directories in which Podman keeps its database and its images. Podman tells plugins nothing about
 them (their input is netavark's ``NetworkPluginExec``).
 
-They follow from its configuration files, and from the flags and variables of the Podman command that starts a
-container. ``conmon``, which runs beside each container, repeats those as flags (``CreateExitCommandArgs`` in
-Podman 5.8's pkg/specgenutil).
+The directories follow from Podman's configuration files, and from the flags and environment variables of the
+Podman command that starts a container. After that command has exited, its settings remain visible as flags of
+``conmon``, which runs beside each container (``CreateExitCommandArgs`` in Podman 5.8's pkg/specgenutil).
 """
 
 import logging
@@ -75,7 +75,7 @@ def configured(
 
 
 def network_backend(root: Path) -> str:
-    """ "cni" or "netavark"; "" before Podman has chosen. Raises OSError and ValueError.
+    """Podman's backend, "cni" or "netavark"; "" before Podman has chosen. Raises OSError and ValueError.
 
     Without a setting, Podman 4 keeps what it chose at its first start (``defaultNetworkBackend`` in
     containers/common's libnetwork/network).
@@ -90,7 +90,8 @@ def network_backend(root: Path) -> str:
 def in_use() -> Iterator[Storage]:
     """The storages of the Podman commands and containers that run now. Blocking.
 
-    Only root's processes outside of containers are trusted: the storage says what a container may publish.
+    Only root's processes outside of containers are trusted, because the labels in a storage decide which
+    ports a container publishes.
     """
     own_namespace, seen = os.readlink("/proc/self/ns/pid"), set[Storage]()
     for process in Path("/proc").iterdir():
@@ -120,7 +121,7 @@ def _engine_files(root: Path, environment: Mapping[str, str]) -> list[Path]:
 
 
 def _drop_ins(root: Path, name: str, environment: Mapping[str, str]) -> list[Path]:
-    """In the order of their names. A file replaces those with its name in earlier directories."""
+    """The drop-in files of ``NAME.conf``, sorted by name. A later directory's file overrides its namesake."""
     directories = [
         f"{place}/containers/{name}{kind}.conf.d"
         for place in ("usr/share", "etc")

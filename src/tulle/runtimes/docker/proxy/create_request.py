@@ -21,8 +21,8 @@ VARIABLES = ("TULLE_CIDR", "WEAVE_CIDR")
 
 _MAX_HOSTNAME_LENGTH = 63
 _ATTACHED_MODES = ("", "default", "bridge", "none")
-"""Network modes in which containers are attached. In others they are on a network of a driver, or have none
-of their own."""
+"""The network modes in which the proxy attaches containers. In any other mode, a container is on a driver's
+network, or has no network namespace of its own."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,17 +41,17 @@ class JoinOptions:
 
     @property
     def resolver(self) -> DnsService | None:
-        """The DNS server for containers; None: theirs is not changed."""
+        """The DNS server for containers; None if their DNS settings stay unchanged."""
         return None if self.dns is None or self.options.without_dns else self.dns
 
 
 def addresses_wanted(
     environment: Sequence[str], network_mode: str, no_default: bool
 ) -> tuple[AddressSpec, ...] | None:
-    """The addresses for a container; empty: an address in the default subnet; None: the container is not
-    attached.
+    """The addresses that a container's environment asks for. Raises UserError for an invalid address.
 
-    Raises UserError if its environment contains an invalid address.
+    An empty result asks for one address in the default subnet. None means: do not attach the container. With
+    ``no_default``, only containers that set one of the ``VARIABLES`` are attached.
     """
     if network_mode not in _ATTACHED_MODES:
         return None
@@ -89,7 +89,10 @@ def rewritten(asked: Json, image: Mapping[str, object], name: str, joining: Join
 
 
 def rewritten_host_config(asked: Json, joining: JoinOptions) -> Json:
-    """The HostConfig that old clients send with a start. It replaces the HostConfig of the create request."""
+    """Add the helper's mount and the DNS server to the HostConfig that old clients send with a start request.
+
+    That HostConfig replaces the one from the create request, and would otherwise undo the proxy's changes.
+    """
     body = copy.deepcopy(asked)
     inner = key_of(body, "HostConfig") in body  # the engine accepts both forms
     _add_mount_and_dns(part(body, "HostConfig") if inner else body, joining)
@@ -109,8 +112,10 @@ def rewritten_commit(asked: Json | None, container: Json) -> Json:
 
 
 def _put_helper_first(body: Json, image: Json) -> bool:
-    """Put the helper before the container's command. False if there is none: the engine reports that
-    error."""
+    """Put the helper before the container's entry point and command.
+
+    Returns False if the container has neither. The engine then reports that error.
+    """
     entrypoint, command = words(body, "Entrypoint"), words(body, "Cmd")
     if not entrypoint:  # the engine uses the image's values only without an entry point
         if not command:
@@ -152,7 +157,7 @@ def _add_mount_and_dns(host: Json, joining: JoinOptions, own_domain: str = "") -
 
 
 def _set_hostname(body: Json, name: str, joining: JoinOptions) -> None:
-    """Set a host name in our domain if the user chose none."""
+    """Set a host name in tulle's DNS domain if the user chose none."""
     resolver = joining.resolver
     if resolver is None or text(body, "Hostname") or text(part(body, "HostConfig"), "UTSMode") == "host":
         return

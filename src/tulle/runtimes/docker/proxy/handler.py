@@ -41,7 +41,7 @@ from tulle.runtimes.docker.proxy.json_fields import words
 from tulle.runtimes.docker.start_gate import Outcome, StartGate, Waiting
 
 _CHECK_AFTER = 0.5
-"""Seconds after which a container is checked whose wait helper has not connected."""
+"""Seconds between checks of a starting container, while its wait helper has not reported a result."""
 
 _REQUEST_TIMEOUT = 60.0
 """Seconds for the head of a request."""
@@ -54,7 +54,7 @@ _HANDLED = re.compile(
     r"|containers/(?P<name>[^/]+)/(?P<what>start|restart|json|exec))\Z"
 )
 _METHODS = {"json": "GET"}
-"""All other actions use POST."""
+"""The HTTP method of each action in ``_HANDLED``, if it is not POST."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -68,7 +68,7 @@ class Handler:
     dial: Callable[[], Awaitable[Stream]]
 
     async def serve(self, client: Stream, received: Callable[[], None] = lambda: None) -> None:
-        """Serve one request. Calls ``received`` when it has arrived.
+        """Serve one request. Calls ``received`` when the request's head has arrived.
 
         Raises OSError if the client disconnects or sends nothing for too long.
         """
@@ -118,8 +118,7 @@ class Handler:
         await _relay(request.with_body(await self._rewritten_creation(body, name)), client, engine)
 
     async def _rewritten_creation(self, body: bytes, name: str) -> bytes:
-        """The changed body of a create request. An invalid one stays as it is: the engine explains the
-        error."""
+        """The changed body of a create request. An invalid body is unchanged, so the engine reports it."""
         asked = _object(body)
         if asked is None or not isinstance(image := asked.get("Image"), str) or not image:
             return body
@@ -163,14 +162,17 @@ class Handler:
         await _send_last(response, client)
 
     async def _find(self, name: str) -> Inspected | None:
-        """None after any refusal, which the engine explains in its response to the client's request."""
+        """Inspect a container. None if the engine refuses; the client's own request then gets the reason."""
         try:
             return await self.engine.inspect(name)
         except EngineRefused:
             return None
 
     async def _start_result(self, container_id: str, waiting: Waiting) -> Outcome:
-        """Wait until the container's command runs or has failed, or the container has exited."""
+        """Wait until the container's command runs or has failed, or the container has exited.
+
+        An empty ``Outcome`` means that there is no error for the client.
+        """
         while True:
             done, _ = await asyncio.wait({waiting}, timeout=_CHECK_AFTER)
             if done:
@@ -184,6 +186,7 @@ class Handler:
                 return await self._attached_from_outside(container_id)
 
     async def _attached_from_outside(self, container_id: str) -> Outcome:
+        """Attach a container whose command is already running, because its helper did not reach the gate."""
         try:
             await self.gate.attach(container_id)
         except (UserError, StorageError) as error:
@@ -233,8 +236,9 @@ async def _relay(request: bytes, client: Stream, engine: Stream) -> None:
 
 
 async def _send_last(response: Response, client: Stream) -> None:
-    """Send the last response and wait until it is read. Closing a socket with unread data discards the
-    response.
+    """Send the last response, and discard the client's input until it disconnects or ``_LINGER`` expires.
+
+    Closing a socket with unread input would reset the connection, and the client could lose the response.
     """
     await client.send(response.encode())
     await client.end()
@@ -256,12 +260,12 @@ def _object(body: bytes) -> dict[str, Any] | None:
 def _encoded(changed: dict[str, Any], original: bytes) -> bytes:
     try:
         return json.dumps(changed, allow_nan=False).encode()
-    except ValueError:  # a number that JSON does not have: the engine refuses it
+    except ValueError:  # NaN or infinity, which is not valid JSON, so the engine refuses the original
         return original
 
 
 def _is_starting(pid: int) -> bool:
-    """Whether a process is the wait helper, or runc before it, and not yet the container's command."""
+    """Whether a container's first process is still runc or the wait helper, and not yet its command."""
     try:
         line = Path(f"/proc/{pid}/cmdline").read_bytes().split(b"\0")
     except OSError:

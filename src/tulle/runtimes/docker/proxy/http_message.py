@@ -1,7 +1,7 @@
 """Parses the heads of HTTP requests and responses for the Docker API proxy.
 
 Only the head of a request is parsed before the proxy decides what to do. ``Connection: close`` is added to
-each, so there is one request per connection, and everything after the head can be copied without parsing it.
+each request, so a connection carries only one, and everything after its head can be copied without parsing.
 """
 
 import json
@@ -17,13 +17,13 @@ from tulle.host.sockets.streams import Stream
 
 MAX_HEAD_SIZE = 1 << 16
 MAX_BODY_SIZE = 1 << 23
-"""Limit in bytes for a body that is parsed; others have none."""
+"""The limit in bytes for a body that the proxy parses. Bodies that it only copies have no limit."""
 
 Headers = Sequence[tuple[bytes, bytes]]
 
 
 class Malformed(UserError):
-    """A message is invalid or too long; ``status`` is for the client."""
+    """A message is invalid or too long; ``status`` is the HTTP status to send to the client."""
 
 
 @dataclass(slots=True)
@@ -55,6 +55,7 @@ class Request:
         return _head(f"{self.method} {self.target} HTTP/".encode("latin-1") + self.version, kept)
 
     def with_body(self, body: bytes) -> bytes:
+        """The complete request for the engine, with this body in place of the client's."""
         framing = (b"content-length", b"transfer-encoding", b"expect")
         kept = [(name, value) for name, value in self.headers if name.lower() not in framing]
         kept.append((b"Content-Length", str(len(body)).encode()))
@@ -137,6 +138,7 @@ async def _body(parser: h11.Connection, stream: Stream, what: str) -> bytes:
 
 
 async def _next(parser: h11.Connection, stream: Stream, what: str) -> object:
+    """Read the parser's next event. ``what`` is "request" or "answer", for error messages."""
     try:
         while (event := parser.next_event()) is h11.NEED_DATA:
             parser.receive_data(await stream.receive())

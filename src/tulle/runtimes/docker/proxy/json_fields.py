@@ -1,7 +1,7 @@
 """Reads and changes single fields of Docker's JSON objects.
 
 The engine ignores the case of field names, because it uses Go's ``encoding/json`` (``ReadJSON`` in moby 28's
-api/server/httputils). Some old clients do not use the documented one.
+api/server/httputils). Some old clients do not use the documented case, so these functions ignore it too.
 """
 
 from collections.abc import Sequence

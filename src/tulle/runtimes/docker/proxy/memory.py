@@ -1,4 +1,8 @@
-"""What the API proxy stores in the state file, so that a restart of the daemon loosens none of its guards."""
+"""Remembers, across restarts of the daemon, at which start the API proxy last attached each container.
+
+The proxy attaches a container only once per start. Otherwise any process in a detached container could run
+the wait helper again, and so attach the container again.
+"""
 
 from collections.abc import Callable, Iterable
 
@@ -6,7 +10,7 @@ from tulle.events import Save
 from tulle.host.state.store import Record
 
 KIND = "docker-proxy"
-"""The keys are container IDs, with the time of the last start at which the proxy attached the container."""
+"""The kind of the stored records. The key is a container ID, and the value Docker's time of that start."""
 
 
 class ProxyMemory:
@@ -17,7 +21,7 @@ class ProxyMemory:
         self.values = {key: value for kind, key, value in records if kind == KIND}
 
     def put(self, key: str, value: bytes | None) -> None:
-        """None deletes the record."""
+        """Store a container's record. The value None deletes it."""
         if self.values.pop(key, None) != value:
             self._keep(Save(KIND, key, value))
         if value is not None:

@@ -1,7 +1,7 @@
 """The Docker API proxy as a service of the daemon: opens its sockets, and accepts clients.
 
 Its unix sockets get the owner and mode of Docker's socket, so the same users can use both. It listens on
-TCP only if it knows which clients to admit: from its own TLS options, or from those that it copies from the
+TCP only if it knows which clients to admit: from its own TLS options, or from the TLS options of the
 running dockerd (``ServerTls.follow_engine``).
 
 ``Handler`` forwards each request to Docker, and makes new containers wait at the ``StartGate`` on each start.
@@ -52,7 +52,7 @@ class Proxy:
         addresses: Sequence[ListenAddress],
         memory: ProxyMemory,
     ) -> None:
-        self._memory = memory  # by container ID, its last attached start
+        self._memory = memory  # the start at which each container was last attached
         self._daemon = daemon
         self._engine = engine
         self._joining = joining  # how new containers are connected; ``options`` are the proxy's flags
@@ -68,7 +68,11 @@ class Proxy:
         self._limit = ClientLimit(MAX_CLIENTS)
 
     async def start(self) -> None:
-        """Open the sockets. At boot, those for TCP may wait for the engine. Raises UserError or OSError."""
+        """Open the sockets. Raises UserError or OSError.
+
+        If the TLS options must come from a dockerd that does not run yet, ``on_resync`` opens the TCP
+        sockets.
+        """
         if self._tcp_addresses:
             self._tls = ServerTls(self._joining.options)
             with suppress(UserError):  # reported once the engine responds
@@ -175,7 +179,7 @@ class Proxy:
         del self._listeners[address]
 
     async def _open_again(self, address: UnixAddress) -> int:
-        if address in self._listeners:  # not after a failed attempt
+        if address in self._listeners:  # it is missing if the last attempt to open it failed
             await self._close(address)
         inode = self._open(address)
         self._open_to_users_of_engine()
@@ -228,7 +232,8 @@ class Proxy:
     async def _attach(self, container_id: str) -> None:
         """Attach a container that waits to start. Raises UserError or StorageError.
 
-        That happens once per start: any of its processes can run the wait helper again, even after a detach.
+        A container is attached only once per start. Any of its processes can run the wait helper again, and
+        that must not undo a user's detach.
         """
         inspected = await self._engine.inspect(container_id)
         options = self._joining.options

@@ -15,7 +15,7 @@ GIVE_TLS = (
     "give it --tlsverify, --tlscacert, --tlscert and --tlskey with `tulle set`, or --no-detect-tls to admit"
     " every client as root"
 )
-_WORK = "proxy certificate"
+_WORK = "proxy certificate"  # identifies a failed reload in ``failures``
 
 
 class Unverified(UserError):
@@ -29,25 +29,29 @@ class ServerTls:
     """
 
     def __init__(self, options: ProxyOptions) -> None:
-        self._own = self._options = options
+        self._own = options  # the proxy's own options
+        self._options = options  # the options in effect: ``_own``, or a copy of the engine's
         self._context = server_context(options)
         self._loaded: list[int] = []
         """The change times of the files at the last reload."""
         self._engine: tuple[Path, str] | None = None
-        """The dockerd whose options were copied, and its start time."""
+        """The process of the dockerd whose options were copied, and its start time."""
 
     def may_serve(self) -> bool:
-        """Whether the TLS options are current, and verify clients unless the user has chosen otherwise."""
+        """Whether the proxy may accept TCP clients.
+
+        The TLS options must be current. They must also verify clients, unless the user has opted out of that.
+        """
         return self._is_known() and bool(self._options.tlscacert or self._own.may_admit_anybody)
 
     def _is_known(self) -> bool:
-        """Options copied from dockerd expire with that process."""
+        """Whether the TLS options are current. Options that were copied from dockerd expire when it exits."""
         if not self._own.detect_tls:
             return True
         return self._engine is not None and start_time(self._engine[0]) == self._engine[1]
 
     async def follow_engine(self, engine_socket: str) -> None:
-        """Copy the TLS options of a new engine. Raises UserError unless the proxy ``may_serve`` then."""
+        """Copy dockerd's TLS options if needed. Raises UserError if ``may_serve`` is still false."""
         if not self._is_known():
             await self._copy(engine_socket)
         if not self.may_serve():
@@ -59,7 +63,7 @@ class ServerTls:
         if process is None or (started := start_time(process)) is None:
             raise UserError(f"no dockerd process that serves {engine_socket} was found")
         copied = await asyncio.to_thread(tls_of, process, usable_here=True)
-        # A TLS switch, or both files.
+        # The engine uses TLS if it has --tls or --tlsverify, or both a certificate and a key.
         has_tls = copied.keys() & {"tls", "tlsverify"} or copied.keys() >= {"tlscert", "tlskey"}
         if "tlsverify" not in copied:  # with `--tlsverify=false`, dockerd ignores its CA
             copied.pop("tlscacert", None)
@@ -67,7 +71,7 @@ class ServerTls:
         self._context, self._options, self._engine = server_context(options), options, (process, started)
         if options.tlscacert or not self._own.may_admit_anybody:
             failures.resolved(Code.PROXY_OPEN)
-        else:  # the user may rely on Docker's settings
+        else:  # warn, because the user may believe that Docker's settings protect the proxy
             effect, cause = "every TCP client of the Docker API proxy is root", "it verifies no certificates"
             failures.report(Code.PROXY_OPEN, Code.PROXY_OPEN, effect, cause, GIVE_TLS)
 
