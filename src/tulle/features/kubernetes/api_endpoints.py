@@ -1,8 +1,10 @@
-"""Watches the API server's endpoints, and reports a firewall that keeps this node's pods from them.
+"""Watches the API server's endpoints, and reports a firewall that blocks this node's pods from the API
+server.
 
-Pods on other nodes arrive with their node's address, which the firewall must allow anyway. Only the pods of a
-control-plane node arrive at its input hook with their own address. tulle leaves that hook closed: which of a
-node's services pods may use is the administrator's decision.
+That problem is special to a node that runs the API server. Pods on other nodes connect from their node's
+address, which the firewall must allow anyway. But the local pods reach the firewall's input hook with their
+own addresses, which it may drop. tulle does not open the firewall for them, because the administrator decides
+which of a node's services pods may use.
 """
 
 from collections.abc import Callable
@@ -26,7 +28,7 @@ class ApiEndpoints:
 
     def __init__(self, client: Client, firewall: Firewall) -> None:
         self._firewall = firewall
-        self.changed: Callable[[], None] = lambda: None
+        self.changed: Callable[[], None] = lambda: None  # called when the backends have changed
         self.watch = Watch(client, _PATH, EndpointSlice, lambda _: self.changed(), "kubernetes")
 
     def local(self) -> tuple[Address, int] | None:
@@ -37,7 +39,10 @@ class ApiEndpoints:
         return (own.pop(), found.ports[0].port) if own and found.ports else None
 
     def problems(self) -> list[Problem]:
-        gateway = self._firewall.config.gateway
+        """A problem for each input chain of other software that drops connections from pods to the local API
+        server.
+        """
+        gateway = self._firewall.config.gateway  # this node as default gateway; ``inside`` is the pod range
         if gateway is None or gateway.inside is None or (local := self.local()) is None:
             return []
         address, port = local

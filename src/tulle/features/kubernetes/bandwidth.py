@@ -1,10 +1,13 @@
 """Applies the bandwidth annotations of pods, which the runtime passes to the CNI plugin.
 
 The ingress limit is a qdisc on the host-side veth: the node routes all unicast packets to a pod, so they pass
-it. The egress limit is a qdisc on the pod's own interface, because eBPF takes packets from the host-side veth
-before a qdisc could see them. So the standard CNI plugin ``bandwidth`` cannot limit egress here. If a user
-has chained it anyway, it limits ingress, and tulle moves its eBPF programs from tc filters to TCX. The
-filters need a clsact qdisc, which would block the plugin's qdisc, and the pod would fail.
+that qdisc. The egress limit is a qdisc on the pod's own interface, because eBPF takes packets from the
+host-side veth before a qdisc could see them. For that reason, the standard CNI plugin ``bandwidth`` cannot
+limit egress here.
+
+If a user has chained that plugin anyway, tulle leaves the ingress limit to it. tulle then moves its eBPF
+programs from tc filters to TCX, the kernel's newer hook. The filters need a clsact qdisc, which would block
+the plugin's qdisc, and the pod would fail.
 """
 
 import asyncio
@@ -58,7 +61,7 @@ def problems(pods: Iterable[Pod]) -> list[Problem]:
                 f"remove it from {chain.file}: tulle applies the bandwidth annotations itself",
             )
         )
-    # The runtime passes the annotations only if tulle's entry, and Multus's before it, have the capability.
+    # The runtime passes the annotations only if tulle, and Multus if it calls tulle, have the capability.
     lacking = [entry for entry in chain.callers if not cni_files.has_capability(entry, "bandwidth")]
     limited = next((pod for pod in pods if pod.has_bandwidth_limit), None) if lacking else None
     if limited is not None:

@@ -1,7 +1,8 @@
-"""Recognizes the nodes that connect through NAT, so that no other site can dial their address.
+"""Recognizes the nodes behind NAT, which nodes in other sites cannot dial.
 
-A Node's ``peer_address`` is its InternalIP, unless an annotation specifies another address. A node behind NAT
-connects outwards instead, so failed attempts to dial it are no problem, and are left out of the report.
+Nodes dial each other's ``peer_address``: the InternalIP, unless the annotation ``tulle/peer-address``
+specifies another address. A node behind NAT connects outwards instead. So the failed attempts to dial it are
+harmless, and the status report omits them.
 """
 
 from collections.abc import Iterable, Mapping
@@ -24,14 +25,17 @@ _WITHOUT_CONNECTION = "connecting", "retrying", "failed"
 def private_targets(
     connected: Mapping[PeerName, Node], targets: Iterable[TargetView], topology: Iterable[PeerSummary]
 ) -> dict[str, str]:
-    """The InternalIPs that NAT hides, as ADDRESS:PORT, each with the name of its node. Dialling such a node
-    fails, but it is connected, and some host sees it at another address."""
-    failing = {  # the resolved address of each configured text that cannot be dialled
+    """The InternalIPs that NAT hides, as ADDRESS:PORT, each with the name of its node.
+
+    A node is taken to be behind NAT if dialling its InternalIP fails although the node is connected, and some
+    host sees it at another address.
+    """
+    failing = {  # the resolved address of each configured target that cannot be dialled
         target.target: target.address
         for target in targets
         if target.configured and target.failure and target.state is not TargetState.ESTABLISHED
     }
-    candidates = {  # the connected nodes whose InternalIP is among these
+    candidates = {  # the connected nodes whose InternalIP is such a target
         peer: (node, address)
         for peer, node in connected.items()
         if not node.metadata.annotations.peer_address and (address := failing.get(node.peer_address))
@@ -49,8 +53,10 @@ def private_targets(
 def bypassed_annotations(
     connected: Mapping[PeerName, Node], targets: Iterable[TargetView], links: Iterable[LinkView]
 ) -> set[str]:
-    """The ``tulle/peer-address`` of each node that is connected at its InternalIP instead. Within the node's
-    own LAN, that public address would need hairpin NAT."""
+    """The annotated addresses, as ADDRESS:PORT, of the nodes that are connected at their InternalIP instead.
+
+    Such a node is in this node's LAN, where its public ``tulle/peer-address`` would need hairpin NAT.
+    """
     annotations = {
         node.metadata.annotations.peer_address
         for link in links
@@ -60,8 +66,9 @@ def bypassed_annotations(
 
 
 def without_targets(report: Report, addresses: Iterable[str]) -> Report:
-    """The report without failed attempts at these addresses. The mesh still dials them, because they may be
-    in this site.
+    """The report without the failed attempts to dial these addresses.
+
+    The mesh keeps dialling them, because they may turn out to be in this node's site.
     """
     hidden = set(addresses)
     connections = [
@@ -74,7 +81,7 @@ def without_targets(report: Report, addresses: Iterable[str]) -> Report:
 
 
 def suggestion(nodes: Iterable[str]) -> list[Problem]:
-    """The problem that suggests the setting for nodes behind NAT, if there are such ``nodes``."""
+    """A problem that suggests ``--nodes-behind-nat``, unless ``nodes``, those behind NAT, is empty."""
     if not (names := sorted(nodes)):
         return []
     return [

@@ -1,12 +1,15 @@
 """A client for the Kubernetes API, with the service account of the daemon's pod.
 
-Lists are paged, and a watch resumes at its last version or bookmark. It lists again after an error, after
-silence, and when the server's versions have gone back: after a restore of etcd, the server accepts a watch
-from the future, and sends nothing (https://github.com/kubernetes/kubernetes/issues/107457). All requests wait
-for ``Retry-After``. The token and the CA are read for each request, because kubelet rotates them.
+``Client`` sends single requests, and reads lists page by page. After a ``Retry-After`` header, it delays all
+requests. It reads the token and the CA for each request, because kubelet rotates them.
 
-The generated client libraries build an object for each field of each pod; msgspec skips the fields that tulle
-does not need, and aiohttp is loaded anyway.
+``Watch`` keeps a local copy of objects current. It resumes at the last resource version or bookmark. It lists
+all objects again after an error, after long silence, and when the server's versions have gone back. The last
+case follows a restore of etcd: the server then accepts a watch from a version that it has not reached, and
+sends nothing (https://github.com/kubernetes/kubernetes/issues/107457).
+
+tulle does not use the generated client libraries, because they build an object for each field of each pod.
+msgspec skips the fields that tulle does not need, and aiohttp is loaded anyway.
 """
 
 import asyncio
@@ -32,21 +35,22 @@ log = logging.getLogger(__name__)
 ACCOUNT = Path("/run/secrets/kubernetes.io/serviceaccount")
 NODES = "/api/v1/nodes"
 PAGE_SIZE = 100
-"""The event loop unpacks and decodes a page in one step."""
+"""Objects per page. Pages are small, because the event loop unpacks and decodes each in one step."""
 WATCH_SECONDS = 300
-"""The server ends a watch after one to two times as long."""
+"""The server is asked to end each watch after a random time, between this and twice as many seconds."""
 FIRST_PAUSE, MAX_PAUSE = 0.25, 8.0
-"""Seconds between attempts, which double."""
+"""The first and the longest pause between attempts, in seconds. The pause doubles after each failure."""
 STABLE = 5.0
-"""Seconds. A watch that lasts this long has worked, and the pauses begin again."""
+"""Seconds. A watch that lasts this long is considered to work, and resets the pause to ``FIRST_PAUSE``."""
 _MAX_SHORT_WATCHES = 3
-"""More in a row are reported, even if none has an error."""
+"""If more watches in a row end before ``STABLE``, that is reported, even if none ends with an error."""
 _MAX_RETRY_AFTER, _MAX_RETRIES = 60.0, 3
 _KEEPALIVE = 2.0
-"""Seconds. An idle connection may be dead, for example because the node has another address."""
+"""Seconds for which an idle connection is reused. It may die unnoticed, as after an address change."""
 _PROBE_INTERVAL, _MAX_PROBES = 5, 3
-"""TCP keepalive, in seconds and lost probes. A watch sends nothing, so it would not notice that a link flap
-has removed its NAT entry, or that its API server has lost power."""
+"""TCP keepalive, in seconds and lost probes. The client sends nothing during a watch, so it would otherwise
+not notice that a link flap has removed the connection's NAT entry, or that the API server has lost power.
+"""
 _REQUEST_TIMEOUT = aiohttp.ClientTimeout(total=60, connect=5)
 MAX_SILENCE = 90
 """Seconds. Bookmarks arrive every minute, so a silent watch is probably dead."""
@@ -122,7 +126,7 @@ class Client:
         return f"/api/v1/namespaces/{self.namespace}/{resource}"
 
     async def get[T: Object](self, path: str, kind: type[T]) -> T | None:
-        """None if there is no such object."""
+        """Read one object; None if it does not exist."""
         try:
             async with self._request("GET", path) as response:
                 return msgspec.json.decode(await response.read(), type=kind)
@@ -132,7 +136,10 @@ class Client:
             return None
 
     async def update(self, path: str, data: Mapping[str, str | None], version: str = "") -> bool:
-        """Set or remove (None) keys of a Secret or ConfigMap. False if it no longer has this ``version``."""
+        """Set keys of a Secret or ConfigMap, or remove those whose value is None.
+
+        With a ``version``, this returns False and changes nothing if the object has another version by now.
+        """
         patch = {"data": data, "metadata": {"resourceVersion": version} if version else {}}
         try:
             async with self._request("PATCH", path, body=msgspec.json.encode(patch)) as response:
@@ -163,13 +170,16 @@ class Client:
             paging["continue"] = page.metadata.next_page
 
     async def version(self, path: str, query: Mapping[str, str]) -> str:
+        """The current resource version of a list."""
         async with self._request("GET", path, {**query, "limit": "1"}) as response:
             return msgspec.json.decode(await response.read(), type=_Envelope).metadata.resource_version
 
     async def watch(
         self, path: str, query: Mapping[str, str], version: str, connected: Callable[[], None]
     ) -> AsyncIterator[tuple[str, msgspec.Raw, str]]:
-        """The type, the object and the version of each event after ``version``."""
+        """Yield the type, object and version of each event after ``version``. ``connected`` is called when
+        the server has accepted the watch.
+        """
         query = {
             **query,
             "watch": "1",
@@ -196,7 +206,7 @@ class Client:
         body: bytes | None = None,
         timeout: aiohttp.ClientTimeout = _REQUEST_TIMEOUT,
     ) -> AsyncIterator[aiohttp.ClientResponse]:
-        """A throttled request is repeated a few times."""
+        """Send a request, and yield its successful response. A throttled request is retried a few times."""
         try:
             for retries_left in reversed(range(1 + _MAX_RETRIES)):
                 await asyncio.sleep(self._not_before - asyncio.get_running_loop().time())
@@ -223,7 +233,7 @@ class Client:
             raise ApiError(f"the API server is unreachable: {str(error) or 'timed out'}") from None
 
     def _hold_back(self, seconds: float) -> None:
-        """Delay all requests, and by a little more, so that the nodes do not all retry at the same time."""
+        """Delay all requests by ``seconds`` plus some jitter, so that the nodes do not all retry together."""
         delay = min(seconds, _MAX_RETRY_AFTER) * random.uniform(1, 1.25)
         self._not_before = max(self._not_before, asyncio.get_running_loop().time() + delay)
 
@@ -235,7 +245,7 @@ class Client:
         return headers
 
     def _tls(self) -> ssl.SSLContext | bool:
-        """Raises OSError."""
+        """The TLS context, which is recreated when ca.crt has changed. Raises OSError."""
         if self._server.startswith("https:"):
             file = self._account / "ca.crt"
             authorities = file.read_text(errors="replace")
@@ -262,7 +272,7 @@ def _probing_socket(address: aiohttp.AddrInfoType) -> socket.socket:
 
 
 async def _lines(response: aiohttp.ClientResponse) -> AsyncIterator[bytes]:
-    """The lines of a response, of any length. aiohttp 3.14's ``StreamReader`` raises ``LineTooLong``."""
+    """The lines of a response, of any length. aiohttp 3.14's own reader would raise ``LineTooLong``."""
     rest = b""
     try:
         async for chunk in response.content.iter_any():
@@ -286,10 +296,10 @@ def _is_older(version: str, other: str) -> bool:
 
 
 class Watch[T: Object]:
-    """A local cache, like client-go's informer, of all objects of a kind or of the one with this ``name``. It
-    stays while the server is away.
+    """A local cache of all objects of a kind, or of the object with this ``name``, like client-go's informer.
 
-    ``changed`` is called with the keys of changed objects, and without keys when ``is_current`` becomes true.
+    The cache keeps its objects while the server is unreachable. ``changed`` is called with the keys of
+    changed objects, and without keys when ``is_current`` becomes true.
 
     ``run`` repeats one attempt: list all objects unless there is a ``_version`` to resume from, then follow
     one watch until it ends. Clearing ``_version`` therefore makes the next attempt list again. A watch that
@@ -306,29 +316,31 @@ class Watch[T: Object]:
         self.is_complete = False  # whether all objects were listed once
         self.is_current = False  # whether changes arrive now
         self.on_restore: Callable[[], None] = lambda: None
-        """Called when the server has lost changes. The other watches may not notice that."""
+        """Called when the server has lost changes in a restore of etcd, which other watches may miss."""
         self._failure = ""  # why the last attempt has failed; logged only when it was "" before
         self._short_watches = 0
-        """In a row. Attempts that fail before their watch begins are not counted."""
+        """The number of short watches in a row, without attempts that failed before their watch began."""
         self._connected_at = math.inf  # when the running watch began
         self._interruption: asyncio.Timeout | None = None
         """Ends the running watch when ``list_again`` makes it expire."""
 
     @property
     def problem(self) -> str:
-        """Why changes do not arrive. After several short watches, the next one must first prove stable."""
+        """Why changes do not arrive, or "". After several short watches, a failure is reported until a watch
+        has become stable.
+        """
         is_recovered = self.is_current and (self._short_watches < 2 or self._is_stable())
         return "" if is_recovered else self._failure
 
     def list_again(self) -> None:
-        """The objects are stale, although the watch may not have failed."""
+        """List all objects again, because they are stale although the watch may not have failed."""
         self._version = ""
         if self._interruption is not None and not self._interruption.expired():
             self._interruption.reschedule(0)
 
     @property
     def only(self) -> T | None:
-        """The object of a watch with a ``name``."""
+        """For a watch with a ``name``: its single object; None if that is missing or not listed yet."""
         return next(iter(self.objects.values()), None)
 
     async def run(self) -> None:
@@ -361,7 +373,7 @@ class Watch[T: Object]:
                 async with asyncio.timeout(None) as self._interruption:
                     await self._follow()
                 return ""
-            self._version = ""  # ``list_again`` has interrupted it, but an event may have set this again
+            self._version = ""  # ``list_again`` has cleared it too, but a later event may have set it
         except ApiError as error:
             if isinstance(error, WatchError):
                 must_list, is_routine = error.code != THROTTLED, error.code == EXPIRED
@@ -370,7 +382,7 @@ class Watch[T: Object]:
             if must_list:
                 self._version = ""
             return "" if is_routine else str(error)
-        except Exception as error:  # a watch that ended would leave the policies stale without notice
+        except Exception as error:  # if ``run`` ended, the policies would become stale without notice
             log_error(f"{self._path} cannot be followed", error)
             self._version = ""
             return f"{self._path} cannot be followed, as the log explains"
@@ -388,14 +400,16 @@ class Watch[T: Object]:
             self.on_restore()
 
     async def _list(self) -> None:
-        """Compares page by page, so that the last step, which replaces all objects together, is short."""
+        """Replace the cached objects by a new list. Each page is compared with the cache when it arrives, so
+        that the final replacement blocks the event loop only briefly.
+        """
         listed: dict[str, T] = {}
         changed, version = set(), ""
         async for page, version in self._client.pages(self._path, self._kind, self._query):  # noqa: B007
             for found in page:
                 key = found.key
                 if self.objects.get(key) == found:
-                    listed[key] = self.objects[key]  # others share it, so the copy would only cost memory
+                    listed[key] = self.objects[key]  # other code refers to it, so a copy would waste memory
                 else:
                     listed[key] = found
                     changed.add(key)

@@ -1,9 +1,10 @@
 """Reads a Kubernetes cluster's address ranges for pods and Services, and chooses tulle's range and IP
 families from them.
 
-Kubernetes has no object with the pod range. kube-proxy's configuration matters most: it masquerades
-connections to Services from outside that range (``NewDetectLocalByCIDR`` in Kubernetes' pkg/proxy/util), so
-policies would not recognize the clients.
+Kubernetes has no object with the pod range, so several sources are read. kube-proxy's configuration matters
+most. kube-proxy masquerades connections to Services that come from outside its pod range
+(``NewDetectLocalByCIDR`` in Kubernetes' pkg/proxy/util). If tulle's pods were outside that range, network
+policies would not see the real addresses of a Service's clients.
 """
 
 import asyncio
@@ -38,10 +39,12 @@ _IPV6_CLUSTER_RANGE = PREFIX.supernet(new_prefix=56)
 """The IPv6 ``clusterCIDR`` to recommend. It is larger than tulle's prefix, because kube-controller-manager
 often gets the same setting, and exits if it has no room for a /64 per Node."""
 _FALLBACKS = (DEFAULT_RANGE, IPv4Network("10.244.0.0/16"), IPv4Network("172.20.0.0/16"))
-"""For a cluster without a pod range: the first one that is free of Services."""
+"""A cluster without a usable pod range gets the first of these that does not overlap its Services."""
 
 
 class ClusterRanges(msgspec.Struct, frozen=True, kw_only=True):
+    """The ranges that were found, by their source."""
+
     of_proxy: tuple[Network, ...] | None = None  # kube-proxy's pod ranges; None if they were not found
     of_kubeadm: tuple[Network, ...] = ()  # the pod ranges given to kubeadm
     of_nodes: tuple[Network, ...] = ()  # the ``podCIDRs`` of all Nodes
@@ -50,13 +53,15 @@ class ClusterRanges(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def families(self) -> str:
-        """Pods always have IPv4, from which tulle derives their IPv6 addresses."""
+        """Dual-stack if the cluster has any IPv6 range, otherwise IPv4. Pods always have IPv4, because tulle
+        derives their IPv6 addresses from it.
+        """
         known = (*(self.of_proxy or ()), *self.of_kubeadm, *self.of_nodes, *self.services, *self.api_server)
         return DUAL_STACK if any(network.version == 6 for network in known) else IPV4
 
     @property
     def is_guessed(self) -> bool:
-        """Whether the cluster has a pod range, of which only parts are known."""
+        """Whether the pod range can only be guessed from the ``podCIDRs`` of the Nodes."""
         return self.of_proxy is None and not self.of_kubeadm and bool(self.of_nodes)
 
     def best_range(self) -> IPv4Network:
@@ -75,7 +80,7 @@ class ClusterRanges(msgspec.Struct, frozen=True, kw_only=True):
         return str(overlapping or "").removesuffix("/32")
 
     def problems(self, pods: IPv4Network, has_ipv6: bool) -> list[Problem]:
-        """Why tulle's range does not fit this cluster."""
+        """Why tulle's range, ``pods``, does not fit this cluster."""
         better, found = self.best_range(), []
         if services := self.services_in(pods):
             found.append(
@@ -109,14 +114,14 @@ class ClusterRanges(msgspec.Struct, frozen=True, kw_only=True):
         return found
 
     def _other_range(self, pods: IPv4Network) -> IPv4Network | None:
-        """The range in which kube-proxy expects pods, if it is not this one."""
+        """The range in which kube-proxy expects pods; None if it is unknown or agrees with ``pods``."""
         if self.of_proxy is not None:
             return next((other for other in _ipv4(self.of_proxy) if not pods.subnet_of(other)), None)
         guessed = _ipv4(self.of_kubeadm) or self._around_pod_cidrs()
         return guessed[0] if guessed and not pods.overlaps(guessed[0]) else None
 
     def _around_pod_cidrs(self) -> list[IPv4Network]:
-        """The ranges from which the Nodes may have their parts: the usual size first, then smaller ones."""
+        """The ranges that contain the ``podCIDRs`` of all Nodes, from the usual size to the smallest."""
         parts = _ipv4(self.of_nodes)
         if not parts:
             return []
@@ -152,7 +157,11 @@ async def read(client: Client, nodes: Iterable[Node], own_name: str) -> ClusterR
 
 
 async def _of_running_proxy(client: Client, node: str) -> tuple[Network, ...] | None:
-    """Without a ConfigMap. RKE2 runs kube-proxy as a static pod; in k3s and MicroK8s only its rules show."""
+    """The pod ranges of a kube-proxy that has no ConfigMap; None if they are not found.
+
+    RKE2 runs kube-proxy as a static pod, whose command line has the ranges. In k3s and MicroK8s, they can
+    only be read from kube-proxy's firewall rules.
+    """
     query = {"fieldSelector": f"metadata.name=kube-proxy-{node}"}
     pods = [pod async for page, _ in client.pages(_SYSTEM_PODS, PodCommands, query) for pod in page]
     words = [

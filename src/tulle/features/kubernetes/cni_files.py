@@ -1,8 +1,10 @@
-"""Installs the CNI files that a Kubernetes node needs besides tulle's own network, and checks that its
-runtime uses them.
+"""Installs the standard CNI plugins that a Kubernetes node lacks, and checks that its runtime calls tulle.
 
-Paths are as this pod sees them. The node's directories for plugins and networks are mounted at their default
-paths, and its other directories below /host.
+A *network* here is a CNI configuration file in /etc/cni/net.d, which lists a chain of plugins. The runtime
+uses the file whose name sorts first.
+
+Paths are as the daemon's pod sees them. The node's directories for plugins and networks are mounted at their
+default paths, and its other directories below /host.
 """
 
 import json
@@ -25,7 +27,7 @@ from tulle.runtimes.engine_files import Description, EngineFiles
 log = logging.getLogger(__name__)
 
 _IN_IMAGE = Path("/usr/share/tulle/cni")
-"""``portmap`` for hostPort, and ``loopback``, which containerd calls for each pod."""
+"""The plugins in tulle's image: ``portmap`` for hostPort, and ``loopback``, which containerd always calls."""
 _PLUGINS, NETWORKS = Path("/opt/cni/bin"), Path("/etc/cni/net.d")
 _TULLE_NETWORK, _WEAVE_NETWORK = "99-tulle.conflist", "10-weave.conflist"
 _BEFORE_FLANNEL = "05-tulle.conflist"
@@ -39,7 +41,8 @@ MAX_UNCALLED = 120.0
 class NodePlugins:
     """Installs and checks the node's CNI plugins.
 
-    Not done here: ``runtimes.plugins`` writes tulle's network, and tulle's plugin in the default directory.
+    tulle's own network file, and tulle's plugin in the default directory, are written by
+    ``runtimes.plugins``.
     """
 
     def __init__(self) -> None:
@@ -62,8 +65,8 @@ class NodePlugins:
             for target in (directory / plugin.name for directory in directories):
                 if not path_exists(target) and not target.is_symlink():
                     self._files.change(target, plugin.read_bytes(), 0o755)
-        # With at most one configured directory, containerd searches only there: the package's if it was added
-        # above, and otherwise the default one.
+        # Unless several directories are configured, containerd searches only one. That is the last entry of
+        # ``directories``: the package's directory if it was added above, and otherwise the default.
         self._searched = directories if len(configured) > 1 else directories[-1:]
         self._sees_all_plugins = len(configured) <= len(directories)
 
@@ -87,7 +90,7 @@ class NodePlugins:
         return ""
 
     def _missing(self, name: str) -> str:
-        """The path on the node at which a plugin should be; "" if it is there."""
+        """If this plugin is missing or not executable, its expected path on the node; otherwise ""."""
         paths = [directory / name for directory in self._searched]
         # The target of a link may exist only outside the pod.
         if any(os.path.islink(path) or os.access(path, os.X_OK) for path in paths):
@@ -104,8 +107,12 @@ def prepare() -> None:
 
 
 def take_precedence(is_wanted: bool) -> None:
-    """Link tulle's network under a name that sorts before flannel's, which flannel rewrites at each start
-    (the init container ``install-cni`` in flannel 0.28's kube-flannel.yml)."""
+    """Create or remove a link to tulle's network whose name sorts before flannel's, so that new pods use
+    tulle.
+
+    Removing flannel's file would not last, because flannel rewrites it at each start (the init container
+    ``install-cni`` in flannel 0.28's kube-flannel.yml).
+    """
     link = NETWORKS / _BEFORE_FLANNEL
     # A regular file is an edited copy: a service mesh replaces the link when it chains its plugin.
     if link.is_symlink() or not path_exists(link):
@@ -128,12 +135,14 @@ class Chain(NamedTuple):
 
     @property
     def callers(self) -> list[Description]:
-        """The entries that a call passes until it reaches tulle, and tulle's entry."""
+        """The entries through which a call reaches tulle: those of Multus, if any, and tulle's own."""
         return [plugin for plugin in self.plugins if plugin["type"] == "tulle" or _is_multus(plugin)]
 
     @property
     def calls_tulle(self) -> bool:
-        """Multus can also take its default network from the API server. That may be tulle."""
+        """Whether the chain has tulle, or only Multus. A lone Multus takes its default network from the API
+        server, and that network may be tulle.
+        """
         return self.has("tulle") or (bool(self.plugins) and all(map(_is_multus, self.plugins)))
 
 
@@ -143,12 +152,12 @@ def has_capability(plugin: Description, name: str) -> bool:
 
 
 def active_chain() -> Chain:
-    """Runtimes use the first network by name."""
+    """The chain that the runtime uses, whose file sorts first. It has no plugins if there is no file."""
     return next(_chains(), Chain(NETWORKS / _TULLE_NETWORK, []))
 
 
 def problems() -> list[Problem]:
-    """The networks that the runtime prefers to tulle. A copy of tulle's network, or Multus, is fine."""
+    """A problem for each network that sorts before tulle's and does not call tulle."""
     found = []
     for chain in _chains():
         if chain.calls_tulle or chain.file.name >= _TULLE_NETWORK:
@@ -164,14 +173,18 @@ def problems() -> list[Problem]:
 
 
 class UncalledPlugin:
-    """Notices a runtime that looks for plugins or networks in other directories, whichever runtime it is."""
+    """Notices that pods wait for a network although the runtime has never called tulle's plugin.
+
+    The runtime then probably looks for plugins or networks in other directories. This check needs no
+    knowledge of a particular runtime.
+    """
 
     def __init__(self) -> None:
         self.was_called = False
-        self._waiting_since: dict[str, float] = {}
+        self._waiting_since: dict[str, float] = {}  # by pod key
 
     def observe(self, pods: Iterable[Pod], now: float) -> None:
-        """``pods``: the pods of this node."""
+        """Note which of this node's ``pods`` wait for their network, and since when."""
         waiting = () if self.was_called else (pod.key for pod in pods if pod.waits_for_network)
         self._waiting_since = {key: self._waiting_since.get(key, now) for key in waiting}
 

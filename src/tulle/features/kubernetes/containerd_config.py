@@ -15,9 +15,10 @@ _MAX_FILES = 100
 
 
 def plugin_directories(root: Path) -> list[str]:
-    """The directories in all files, because containerd's version decides which file takes precedence.
+    """The plugin directories from all configuration files, including imported ones. Blocking.
 
-    ``root``: where the node's files are mounted. Blocking.
+    No file overrides another here, because their precedence depends on containerd's version. ``root``: where
+    the node's files are mounted.
     """
     patterns, by_file = list(_DEFAULT_FILES), dict[Path, list[str]]()
     while patterns and len(by_file) < _MAX_FILES:

@@ -14,12 +14,15 @@ _ICMP = 1, 58
 
 
 class Denials:
-    """The kernel records only addresses. ``name_at`` returns the pod or node that has an address now."""
+    """Adds the names of pods and policies to the dropped flows, for which the kernel records only addresses.
+
+    ``name_at`` returns the pod or node that has an address now; "" if it is unknown.
+    """
 
     def __init__(self, node: str, name_at: Callable[[Address], str]) -> None:
         self._node, self._name_at = node, name_at
         self._former: dict[int, tuple[str, float]] = {}
-        """The pod that has last released each address, and when. The oldest entry comes first."""
+        """By address: the pod that last released it, and when. The oldest entry comes first."""
 
     def remember(self, released: Mapping[int, str]) -> None:
         """Record which pods have released their addresses. A Job's pod is often gone before a user asks why

@@ -53,7 +53,7 @@ from tulle.resources.kubernetes import KeyValues
 from tulle.trace.facts import PolicyQuery, PolicyVerdict
 
 _LEAVING = f"a Kubernetes node leaves the cluster with {DELETE_NODE}"
-_NOT_FOR_PODS = {
+_NOT_FOR_PODS = {  # the API requests that a Kubernetes node refuses, each with its error message
     "POST /rules": "`tulle policy add` does not apply to pods; write a NetworkPolicy",
     "POST /published-ports": "published ports do not apply to pods; use a NodePort Service or a hostPort",
     "POST /gateways": "egress gateways do not apply to pods, which leave through their node",
@@ -70,6 +70,12 @@ _NOT_FOR_PODS = {
 
 
 class Kubernetes(Feature):
+    """Owns the parts of the pod network, and passes the daemon's hooks on to them.
+
+    It also runs their watches of the API server, serves the readiness probe, and responds to the RPCs of
+    ``tulle trace`` and ``tulle policy ls``.
+    """
+
     def __init__(self, core: Core) -> None:
         options = core.options
         if not core.kernel.path.in_kernel:
@@ -82,7 +88,7 @@ class Kubernetes(Feature):
         self._api_server = ApiEndpoints(self._client, core.kernel.firewall)
         self._watches: list[Watch[Any]] = [*self._nodes.watches, self._secret.watch, self._api_server.watch]
         assert core.runner.node.starting_pods is not None
-        self._starting_pods = core.runner.node.starting_pods
+        self._starting_pods = core.runner.node.starting_pods  # gossips addresses that Pod objects still lack
         self._policies = None  # stays None with --no-network-policy
         self._peers_check = Check("the addresses of other nodes and their pods", self._read_peers, pace=0.05)
         self._nodes.listeners.append(self._peers_check.request)
@@ -100,7 +106,7 @@ class Kubernetes(Feature):
             self._routing = NodeRouting(core, self._api_server, self._nodes)
         for watch in self._watches:
             watch.on_restore = self._list_again
-        self._migration = Migration(core, self._nodes, self._policies)  # from flannel
+        self._migration = Migration(core, self._nodes, self._policies)  # for a migration from flannel
         self._pods = Pods(
             core,
             self._policies,
@@ -165,6 +171,7 @@ class Kubernetes(Feature):
             await self._routing.stop()
 
     async def _join_pod_network(self) -> None:
+        """Give this node its address on the pod network, and then start the parts that need that address."""
         await Check("the address of this node", self._pods.expose_node).finish()
         if self._routing is not None:
             self._core.runner.spawn(self._routing.check.run())
@@ -188,6 +195,7 @@ class Kubernetes(Feature):
         self._peers_check.request()
 
     def _read_peers(self) -> None:
+        """Tell the policies the current addresses of all nodes, and of the other nodes' starting pods."""
         nodes, name = self._nodes, self._core.options.nickname
         if self._policies is not None and nodes.is_listed:
             config_map, gossiped = nodes.registry.only or KeyValues(), self._starting_pods.of_others()
@@ -250,7 +258,7 @@ class Kubernetes(Feature):
         return PolicyVerdict(allowed=verdict.allowed, policies=list(verdict.policies))
 
     async def _node_of_host_network_pod(self, key: str) -> str:
-        """For ``tulle trace``; "" if there is no such pod with ``hostNetwork``."""
+        """For ``tulle trace``: the node of this pod; "" unless the pod exists and has ``hostNetwork``."""
         pod = self._policies.pod(key) if self._policies is not None else None
         return pod.spec.node_name if pod is not None and pod.spec.host_network else ""
 

@@ -1,11 +1,14 @@
 """Completes the options and the stored state of a node before its daemon starts.
 
-A node without an IPAM ring waits for the API server. Later starts ask it briefly, and otherwise use the
-stored state. State that belongs to a former Node is discarded: `kubeadm reset` leaves it on the disk.
+``prepare_launch`` first discards the stored state if it belongs to a former Node, because `kubeadm reset`
+leaves it on the disk. It then asks the API server for the password, the peers and the pod range. A node
+without an IPAM ring waits until the API server responds. A node with a ring waits only briefly, and then
+starts from its stored state.
 
-A new node takes the copy of the ring in the ConfigMap ``tulle``. Without a copy, it starts as an
-``Observer``, which does not vote: the first ring is then created through the ConfigMap, unless there are
-peers that do not read it.
+A new node takes its ring from the copy in the ConfigMap ``tulle``. If there is no copy yet, the node starts
+as an ``Observer``, which does not vote in the IPAM bootstrap, and ``pod_range`` creates the first ring
+through the ConfigMap. By default, a node votes only if it has peers that do not read the ConfigMap, such as
+Weave Net.
 """
 
 import asyncio
@@ -52,7 +55,10 @@ API_TIMEOUT = 2.0
 async def prepare_launch(
     options: LaunchOptions, store: Store, remove_from_kernel: Callable[[LaunchOptions], Awaitable[None]]
 ) -> LaunchOptions:
-    """The options with the cluster's peers, password and range. Raises UserError and StorageError."""
+    """The options with the cluster's peers, password and range. Raises UserError and StorageError.
+
+    ``remove_from_kernel`` removes what an earlier daemon has left in the kernel, if the state is discarded.
+    """
     if options.bridge != "weave" and interfaces.index_of("weave") is not None:
         raise UserError("the bridge of Weave Net still exists on this node; drain the node and reboot it")
     client = Client.in_cluster()
@@ -87,7 +93,10 @@ async def prepare_launch(
 
 
 async def _is_of_former_node(client: Client, name: str, records: Sequence[Record]) -> bool:
-    """False if the API server is unreachable. The daemon then asks later, and restarts if necessary."""
+    """Whether the stored state belongs to a former Node.
+
+    False if the API server is unreachable. The running daemon then checks later, and restarts if necessary.
+    """
     registration = stored.read(records, stored.REGISTRATION, registry.Registration)
     if registration is None:
         return False
@@ -103,6 +112,7 @@ async def _is_of_former_node(client: Client, name: str, records: Sequence[Record
 async def _ask_cluster(
     client: Client, options: LaunchOptions, records: Sequence[Record]
 ) -> tuple[LaunchOptions, list[Save]]:
+    """Retry ``_read_cluster`` until it succeeds, unless the stored state suffices for a start."""
     known_password = stored.read(records, stored.PASSWORD, str)
     can_start = known_password is not None and restore(records, UNKNOWN_PEER).ring is not None
     pause = FIRST_PAUSE
@@ -123,11 +133,15 @@ async def _ask_cluster(
 async def _read_cluster(
     client: Client, options: LaunchOptions, records: Sequence[Record], known_password: str | None
 ) -> tuple[LaunchOptions, list[Save]]:
+    """Read the password, and the peers and the ring unless they are stored. Raises ApiError and UserError.
+
+    Returns the completed options, and the records to store.
+    """
     if known_password is None and await _is_new_cluster(client, options):
         await password.prepare_for_new_cluster(client)
     changes = [stored.record(stored.PASSWORD, await password.read_or_create(client, known_password))]
-    if known_password is None and not await _has_other_peers(client, options):  # no migration needs it
-        changes.append(Save(*REFUSES_WEAVE_NET))
+    if known_password is None and not await _has_other_peers(client, options):
+        changes.append(Save(*REFUSES_WEAVE_NET))  # only a migration needs to accept Weave Net peers
     has_ring = restore(records, UNKNOWN_PEER).ring is not None
     if has_ring and stored.read(records, stored.PEERS, list[str]) is not None:
         return options, changes
@@ -150,14 +164,17 @@ async def _is_new_cluster(client: Client, options: LaunchOptions) -> bool:
 async def _choose_addressing(
     client: Client, options: LaunchOptions, nodes: Sequence[Node]
 ) -> tuple[LaunchOptions, list[Save]]:
-    """Where a node without a ring gets its pod range. The first case that applies:
+    """Decide where a node without a ring gets its pod range. Returns the options, and the records to store.
 
-    | Case                                            | Result                                          |
-    |-------------------------------------------------|-------------------------------------------------|
-    | the ConfigMap has a ring, and no other range    | take that ring                                  |
-    | the ConfigMap requests a new range              | observe, until a ring for that range is created |
-    | peers outside of the ConfigMap may have a ring  | vote with them, once ``_check_may_vote`` passes |
-    | a new cluster                                   | observe, with the option's or cluster's range   |
+    The first case that applies decides:
+
+    | Case                                                   | The node                                    |
+    |--------------------------------------------------------|---------------------------------------------|
+    | the ConfigMap has a ring, and requests no other range  | takes that ring                             |
+    | the ConfigMap requests a new range                     | is an observer, with that range             |
+    | peers that do not read the ConfigMap may have a ring   | votes with them, after ``_check_may_vote``  |
+    | the cluster is new                                     | is an observer, with the user's range, or   |
+    |                                                        | else the range that fits the cluster best   |
     """
     config_map = await client.get(f"{client.own('configmaps')}/{registry.NAME}", KeyValues) or KeyValues()
     ring, cluster, requested = registry.ring_in(config_map), cluster_ranges.ClusterRanges(), None
@@ -189,29 +206,38 @@ async def _as_observer(
 
 
 async def _check_may_vote(options: LaunchOptions, nodes: Sequence[Node]) -> None:
-    """Raises ApiError, after which the node asks again, if it could only create a ring of its own."""
+    """Raise ApiError if this node has no peer to vote with, and so would create a separate ring.
+
+    ``_ask_cluster`` retries after that error. Raises UserError if the node's routes overlap the range.
+    """
     if not may_bootstrap(nodes, options.nickname):
         raise ApiError("no other Node has an address yet, and the first Node by name has no IPAM ring yet")
     await _check_routes(options.ipalloc_range or DEFAULT_RANGE, options.bridge, nodes)
 
 
 async def _check_routes(pod_range: IPv4Network, bridge: str, nodes: Sequence[Node]) -> None:
-    """Raise UserError if this node's routes overlap the range, before that is fixed for all nodes. Later
-    nodes start anyway, and report such routes."""
+    """Raise UserError if this node's routes overlap the range. flannel's routes may do so during a migration.
+
+    This is checked only before the range is fixed for all nodes. A node that joins later starts despite such
+    routes, and reports them.
+    """
     if overlap := await route_conflicts.hidden_part(pod_range, bridge, FLANNEL.routes_through):
         raise UserError(
             f"{overlap}; reboot this node if a former pod network has left that route, or else set"
             f" {installation.range_setting()} and kube-proxy's clusterCIDR to another range"
         )
-    if not migration.is_migrating(nodes) and (
-        overlap := await route_conflicts.hidden_part(pod_range, bridge)
-    ):
+    if migration.is_migrating(nodes):
+        return
+    if overlap := await route_conflicts.hidden_part(pod_range, bridge):  # including flannel's routes
         raise UserError(f"{overlap}; label the Nodes as {migration.GUIDE} describes")
 
 
 async def _has_other_peers(client: Client, options: LaunchOptions) -> bool:
-    """Whether peers that do not read the ConfigMap may have a ring: Weave Net, or hosts that the user has
-    specified. The node then keeps their default range, and takes part in their election."""
+    """Whether there are peers that do not read the ConfigMap, and that may have a ring.
+
+    These are Weave Net peers, or hosts that the user has specified. The node then keeps the default range
+    that they use, and votes with them in the IPAM bootstrap.
+    """
     if options.peers or options.chosen_bootstrap is not None:
         return True
     query = {"fieldSelector": f"metadata.name={registry.WEAVE_NAME}"}

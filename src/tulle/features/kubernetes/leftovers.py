@@ -28,16 +28,16 @@ FLANNEL_BRIDGE = "cni0"
 
 
 class PodNetwork(NamedTuple):
-    """How to recognize a pod network. ``links`` and ``files`` are patterns; ``tables`` are nftables tables
-    with their families. ``common_links`` have names that other software uses too, so they belong to it only
-    if they have a route into the pod range."""
+    """How to recognize the parts of a pod network on a node. ``links`` are network interfaces."""
 
     name: str
-    links: tuple[str, ...]
+    links: tuple[str, ...]  # glob patterns
     chains: tuple[IptablesChain, ...]
-    files: str
+    files: str  # a glob pattern for its CNI files
     common_links: tuple[str, ...] = ()
-    tables: tuple[tuple[str, str], ...] = ()
+    """Patterns for names that other software uses too. Such an interface belongs to this pod network only if
+    it has a route into the pod range."""
+    tables: tuple[tuple[str, str], ...] = ()  # nftables tables, as name and family
     route_protocols: tuple[int, ...] = ()
 
     def cni_files(self) -> list[str]:
@@ -83,7 +83,7 @@ KUBE_ROUTER = PodNetwork(
     ),
     files="10-kuberouter.conf*",
 )
-"""Also the policy controller of k3s. Its rules reject packets for the addresses of former pods."""
+"""kube-router is also the policy controller of k3s. Its rules reject packets for former pods' addresses."""
 _KNOWN = FLANNEL, CALICO, WEAVE, KUBE_ROUTER
 
 
@@ -108,7 +108,7 @@ class Leftovers(NamedTuple):
 
 
 class _Route(NamedTuple):
-    """``link`` is "" for a blackhole route."""
+    """A route into the pod range. ``link`` is the name of its interface; "" for a blackhole route."""
 
     destination: IPv4Network
     link: str

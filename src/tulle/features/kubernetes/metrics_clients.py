@@ -1,4 +1,4 @@
-"""Decides who may read a node's metrics. They have the names of pods, and the node may be public."""
+"""Decides who may read a node's metrics, which contain the names of pods, although the node may be public."""
 
 from collections.abc import Iterable
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, ip_network

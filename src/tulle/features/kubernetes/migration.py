@@ -8,7 +8,7 @@ The cluster is *migrating* while any Node has the label. Otherwise, the parts of
 reported as leftovers. A Node's own value of the label is its *stage*:
 
     stage       new pods use   flannel's interfaces, routes and files
-    none        (no change)    stay
+    (no label)  (no change)    stay
     flannel     flannel        stay
     tulle       tulle          stay
     cleanup     tulle          are removed once no node uses flannel
@@ -49,8 +49,10 @@ def is_migrating(nodes: Iterable[Node]) -> bool:
 
 
 def free_block(pod_range: IPv4Network, taken: Iterable[IPv4Network]) -> IPv4Network | None:
-    """The largest subnet without any of the ``taken`` addresses. Of equal subnets it is the last, because
-    Kubernetes assigns ``podCIDRs`` in ascending order."""
+    """The largest subnet of ``pod_range`` without any ``taken`` address; None if no subnet is large enough.
+
+    Of equally large subnets, the last is chosen, because Kubernetes assigns ``podCIDRs`` in ascending order.
+    """
     start, end = int(pod_range[0]), int(pod_range[-1]) + 1
     used = sorted((int(subnet[0]), int(subnet[-1])) for subnet in taken if subnet.overlaps(pod_range))
     blocks: list[IPv4Network] = []
@@ -68,10 +70,12 @@ def _pod_cidrs(nodes: Iterable[Node]) -> list[IPv4Network]:
 
 
 class Migration:
-    """Until the Nodes are known, the kernel and the CNI files stay as the previous daemon left them.
+    """Carries out this node's stage of a migration, and reports its progress and other networks' leftovers.
 
-    ``check`` may run only when the node has its route to the pods. Otherwise its proxy ARP would also answer
-    for tulle's own pods.
+    Until the Nodes are known, the kernel and the CNI files stay as the previous daemon left them.
+
+    Run ``check`` only after the node has its route to the pods. A migration turns on proxy ARP, and without
+    that route the node would also answer ARP requests for tulle's own pods.
     """
 
     def __init__(self, core: Core, nodes: Nodes, policies: Policies | None) -> None:
@@ -95,7 +99,7 @@ class Migration:
         own, migrating = self._nodes.own, is_migrating(self._nodes.all)
         if self._policies is not None:
             self._policies.set_flannel_subnets(_pod_cidrs([own]) if migrating and own is not None else [])
-        may_need_undoing = self._coexists is not False
+        may_need_undoing = self._coexists is not False  # the kernel is or may be set up for flannel
         if may_need_undoing or migrating:
             self.check.request()
 
@@ -106,7 +110,10 @@ class Migration:
             self.check.request()
 
     def address_pool(self) -> IPv4Network:
-        """Where new addresses come from. Raises UserError."""
+        """The subnet from which new pods get addresses. Raises UserError.
+
+        During a migration, that is the largest block outside the ``podCIDRs``, which flannel uses.
+        """
         subnet, nodes = self._core.addresses.allocator.config.default_subnet, self._nodes.all
         if self._nodes.own is None and FLANNEL.cni_files():
             raise UserError("the API server has not sent the Nodes yet; kubelet tries again", 503)
@@ -124,14 +131,15 @@ class Migration:
         return self._is_migrating and self._stage not in (ON_TULLE, CLEANUP)
 
     def unavailable(self) -> str:
-        """Why the pods of this node may not reach other nodes; "" if nothing is known against it."""
+        """Why the pods of this node may not reach other nodes; "" if no reason is known."""
         if self._coexists is None and self._nodes.own is not None:  # the first check is due, or has failed
             return self.check.error or "this node has not looked for other pod networks yet"
         for network, found in self._unexpected().items():
             if found.routes:
                 return f"routes of {network.name} hide pods of other nodes; `tulle status` lists them"
         if self._hiding_routes and not self._is_migrating:
-            # flannel's host-gw and DirectRouting use the underlay, where a route does not show its owner.
+            # With host-gw or DirectRouting, flannel's routes use the underlay's interface. So they are not
+            # among the leftovers, and only their destinations reveal them.
             hidden = {route.network for route in self._hiding_routes}.intersection(
                 _pod_cidrs(self._nodes.all)
             )
@@ -152,7 +160,10 @@ class Migration:
         return _SHORT_INTERVAL if self._is_migrating or self._unexpected() else None
 
     def _apply(self, may_remove: bool) -> bool:
-        """Carry out this node's stage. Returns whether the node still needs flannel. Blocking."""
+        """Carry out this node's stage. Returns whether the node still needs flannel. Blocking.
+
+        ``may_remove``: no node is known to use flannel, so the stage ``cleanup`` may remove it.
+        """
         has_pods = self._update_leftovers(may_remove)
         flannel = self._leftovers.get(FLANNEL)
         self._coexist(self._is_migrating or flannel is not None, flannel.links if flannel else [])
@@ -179,8 +190,9 @@ class Migration:
     def _coexist(self, is_wanted: bool, flannel_links: list[str]) -> None:
         """Set the kernel up for flannel beside tulle, or undo that.
 
-        Proxy ARP, because tulle's pods take the whole range as their subnet, including flannel's pods. Loose
-        reverse-path filtering, because requests and replies use different tunnels.
+        Proxy ARP is needed because tulle's pods take the whole range as their subnet, and so send ARP
+        requests for flannel's pods. Reverse-path filtering must be loose, because requests and replies use
+        different tunnels.
         """
         bridge = self._core.options.bridge
         had_table = MIGRATION.exists()
@@ -210,13 +222,14 @@ class Migration:
         )
 
     def _unexpected(self) -> dict[PodNetwork, Leftovers]:
+        """The leftovers to report: those of pod networks that should not run on this node."""
         return {
             network: found for network, found in self._leftovers.items() if not self._is_expected(network)
         }
 
     def _is_expected(self, network: PodNetwork) -> bool:
         if network == KUBE_ROUTER:
-            return self._policies is None  # then it may be the cluster's policy controller
+            return self._policies is None  # if tulle enforces no policies, kube-router may do that
         return network == FLANNEL and self._is_migrating
 
     def problems(self) -> list[Problem]:
@@ -243,6 +256,7 @@ class Migration:
         return Problem(Code.KUBE_LEFTOVERS, text, remedy)
 
     def _progress(self) -> Problem:
+        """How far the migration has come, with the user's next step."""
         if nodes := self._flannel_nodes():
             return Problem(
                 Code.KUBE_MIGRATING,
@@ -256,6 +270,7 @@ class Migration:
         return Problem(Code.KUBE_MIGRATING, "flannel is gone from this node", remedy)
 
     def _obstacles(self) -> Iterator[Problem]:
+        """The mistakes and conditions that hinder the migration."""
         code, nodes = Code.KUBE_MIGRATION_BLOCKED, self._nodes.all
         if self._stage not in ("", *_STAGES):
             yield Problem(

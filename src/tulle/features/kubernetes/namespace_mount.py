@@ -1,7 +1,9 @@
 """Restarts the daemon's container when it no longer sees the network namespaces of new pods.
 
-`ip netns add` of iproute2 7 (since its commit 82c8b9fe511e) covers the node's /run/netns with a mount in a
-new peer group, from which nothing propagates to running containers. Only a new container gets that mount.
+The daemon sees those namespaces as mounts in the node's /run/netns, which propagate into its container. `ip
+netns add` of iproute2 7 (since its commit 82c8b9fe511e) breaks that: it covers /run/netns with a mount in a
+new peer group, from which nothing propagates to running containers. Only a new container sees the contents of
+the new mount.
 """
 
 import logging
@@ -19,7 +21,10 @@ class NamespaceMount:
         self._at_start = _mount_ids()
 
     def exit_if_hidden(self, namespace: Path) -> None:
-        """Raises UserError if the daemon exits. The kubelet restarts it, and repeats the pod's setup."""
+        """If a new mount of /run/netns hides this pod's ``namespace``, stop the daemon and raise UserError.
+
+        The kubelet then restarts the daemon, and retries the pod's setup.
+        """
         if is_bare_mount_point(mounted(namespace)) and _mount_ids() != self._at_start:
             reason = f"another process has mounted {NAMED_NAMESPACES} again, so tulle restarts"
             log.warning("%s", reason)
@@ -28,5 +33,6 @@ class NamespaceMount:
 
 
 def _mount_ids() -> set[bytes]:
+    """The IDs of the mounts at /run/netns."""
     mounts = map(bytes.split, Path("/proc/self/mountinfo").read_bytes().splitlines())
     return {ident for ident, _, _, _, mount_point, *_ in mounts if mount_point == bytes(NAMED_NAMESPACES)}

@@ -1,17 +1,18 @@
-"""With ``--nodes-behind-nat``: decides which InternalIPs this node reaches through the pod network.
+"""With ``--nodes-behind-nat``: routes the InternalIPs of nodes in other sites through the pod network.
 
-``_survey`` finds out what the underlay reaches at each InternalIP of another node. ``Found`` is one of:
+Kubernetes components connect to a node at its InternalIP, which other sites may be unable to reach. A site
+here is a group of nodes that reach each other's InternalIPs on the underlay. nftables marks the connections
+to the *routed* addresses, and routes send them to the target node's address on the pod network.
+
+``_survey`` finds out what the underlay reaches at each InternalIP of another node. That decides whether the
+address is routed:
 
 - ``NODE_IN_SITE``: the node, in this site. The address is not routed.
 - ``NODE_ELSEWHERE``: the node, but beyond NAT or at a public address, where a firewall probably admits only
   the mesh port. The address is routed, except while the node has failed. The code calls it *public*.
 - ``OTHER_MACHINE``: another machine. The address is not routed, and this is reported.
-- ``NOTHING``: the address is routed only if it is private, because a kubelet can claim any InternalIP.
-
-Until the Nodes are known, the kernel stays as the previous daemon left it.
-
-A site here is a group of nodes that reach each other at their InternalIPs on the underlay. nftables marks the
-connections to the other addresses, and routes send them to the target node's address on the pod network.
+- ``NOTHING``: the address is routed only if it is private. A kubelet can claim any InternalIP, and must not
+  be able to divert the traffic for an arbitrary public address.
 """
 
 import asyncio
@@ -59,7 +60,11 @@ class _Target(NamedTuple):
 
 
 class NodeRouting:
-    """``check`` may run only when this node has its address on the pod network. A ``reconciler.Part``."""
+    """Keeps the routes and the nftables table up to date, and lets the kernel's reconciler repair them.
+
+    Until the Nodes are known, the kernel stays as the previous daemon left it. Run ``check`` only after this
+    node has its address on the pod network.
+    """
 
     def __init__(self, core: Core, api_server: ApiEndpoints, nodes: Nodes) -> None:
         self._core, self._nodes, self._underlay = core, nodes, Underlay(core.runner.node.mesh)
@@ -99,8 +104,11 @@ class NodeRouting:
         return [*await self._objects.differences(complete), *table]
 
     async def stop(self) -> None:
-        """Return new connections to public nodes to the underlay. The overlay may need the daemon, and the
-        next daemon may need a registry or a load balancer on such a node."""
+        """Let new connections to public nodes use the underlay again, before the daemon stops.
+
+        The overlay may not work without the daemon. But to start, the next daemon may need an image registry
+        or a load balancer on such a node.
+        """
         async with self._lock:
             self._is_stopped = True
             if self._selection is not None and self._selection.public:
@@ -124,8 +132,11 @@ class NodeRouting:
                 yield Problem(Code.KUBE_NODE_UNROUTED, text, duplicate_remedy(sharing, _RENUMBER))
 
     def _other_nodes(self) -> dict[str, _Target]:
-        """The other nodes, by name. A Node may also have a former peer until its addresses are reclaimed, so
-        reachable peers are sorted last, and win."""
+        """The other nodes, by name.
+
+        The ConfigMap may also list a Node's previous peer, until its addresses are reclaimed. Reachable peers
+        are sorted last, so that they replace such a peer in the result.
+        """
         found, reachable = self._nodes.registry.only or KeyValues(), self._nodes.reachable()
         announced = sorted(registry.announced_nodes(found).items(), key=lambda entry: entry[0] in reachable)
         return {
@@ -140,7 +151,7 @@ class NodeRouting:
         if repeat_probes := now().mono >= self._next_probes_at:
             self._next_probes_at = now().mono + _INTERVAL / 2
         others, own_ips = self._other_nodes(), await asyncio.to_thread(all_addresses)
-        targets = {
+        targets = {  # the InternalIPs that belong to exactly one other node
             address: others[names[0]]
             for address, names in self._nodes_by_internal_ip().items()
             if len(names) == 1 and names[0] in others
@@ -171,7 +182,8 @@ class NodeRouting:
     ) -> dict[Address, Finding]:
         """Find out what the underlay reaches at each address. ``repeat_probes``: repeat earlier probes, too.
 
-        A node whose daemon is down does not show where it is. So it gets no new route, and stays public.
+        A probe cannot find a node whose daemon is down. So such a node gets no new route, and if its address
+        was public, it is not probed and stays public.
         """
         routed = await asyncio.to_thread(node_routes.existing_next_hops)
         connected, failed = self._nodes.reachable(), self._core.runner.node.failed
@@ -192,7 +204,7 @@ class NodeRouting:
         }
 
     def _refusal(self, address: Address, node: str, finding: Finding) -> Problem | None:
-        """Why neither the underlay nor the overlay can take the traffic for this address to the node."""
+        """The problem to report if neither the underlay nor a route can serve this address, or None."""
         open_port = f"open port {self._core.options.port} on it"
         if finding.kind in (Found.NODE_IN_SITE, Found.NODE_ELSEWHERE):
             return None
@@ -213,7 +225,7 @@ class NodeRouting:
         return Problem(Code.KUBE_NODE_UNROUTED, text, remedy)
 
     async def _find_blocked(self, routed: Set[IPv4Address]) -> None:
-        """Test the addresses that were blocked, and a sample of the others."""
+        """Update ``_blocked``, by testing the addresses that were blocked and a sample of the others."""
         others = list(routed - set(self._blocked))
         random.shuffle(others)
         due = [address for address in self._blocked if address in routed] + others
@@ -226,7 +238,10 @@ class NodeRouting:
         return {mesh_port, mesh_port + 1, *api_ports}
 
     async def _write(self, selection: Selection | None) -> None:
-        """None: the last selection again. Routes come first, because marked packets need them."""
+        """Write ``selection`` to the kernel, or the previous selection again if it is None.
+
+        The routes are written before the table, because the packets that the table marks need them.
+        """
         async with self._lock:
             self._selection = selection or self._selection
             if self._selection is not None and not self._is_stopped:

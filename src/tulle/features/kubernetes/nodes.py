@@ -1,11 +1,12 @@
 """Follows the Node objects: connects to new nodes, and reclaims the addresses of deleted ones.
 
-A peer loses its addresses only if it has announced that it is a node (``registry``), has been unreachable for
-``GRACE``, and its Node is deleted or has another peer now. The first node that claims the peer in the
-ConfigMap reclaims them: nodes on both sides of a partition would choose different recipients.
+Each daemon *announces* in the ConfigMap ``tulle`` which Node its peer ID belongs to. It also keeps a copy of
+the IPAM ring up to date there. The module ``registry`` defines these entries.
 
-The ConfigMap also has a copy of the IPAM ring. The module ``registry`` names its entries, and
-``self.registry`` watches it: its ``only`` is the ConfigMap, or None.
+An announced peer has *departed* if it is unreachable, and its Node is deleted or has another peer now. Its
+addresses are reclaimed after ``GRACE``. Only one node may do that, because nodes on both sides of a partition
+would choose different recipients. So a node first *claims* the peer in the ConfigMap, and the first claim
+wins.
 """
 
 import logging
@@ -34,12 +35,14 @@ from tulle.text import some_of
 log = logging.getLogger(__name__)
 
 GRACE = 30.0
-"""Seconds to wait before reclaiming, in which kubelet registers a Node again that was deleted by mistake."""
+"""Seconds to wait before reclaiming, so that kubelet can register a mistakenly deleted Node again."""
 CLAIM_REPORT_DELAY = 60.0
 """Seconds for which a node that has claimed a peer may be unreachable before that is reported."""
 _INTERVAL = 3.0
 _UNAVAILABLE = NodeCondition("NetworkUnavailable", "True")
-"""Left by another pod network or a cloud provider. tulle has no right to change Nodes."""
+"""Another pod network or a cloud provider may have left this condition. tulle lacks the permission to change
+Nodes, so it only reports it.
+"""
 _READY = NodeCondition("Ready", "True")
 _SILENT = NodeCondition("Ready", "Unknown")
 """Set by the control plane when a kubelet has stopped reporting."""
@@ -79,7 +82,11 @@ def shared_addresses(nodes: Iterable[Node]) -> list[Problem]:
 
 
 def duplicate_remedy(sharing: Collection[Node], for_several_machines: str) -> str:
-    """What to do about Nodes with one address. A renamed machine leaves a Node whose kubelet is silent."""
+    """The remedy for Nodes that have the same address.
+
+    If only some of their kubelets are silent, those Nodes may be left over from a rename, and the remedy
+    suggests deleting them. ``for_several_machines`` is the remedy if the Nodes really are different machines.
+    """
     silent = sorted(node.key for node in sharing if _SILENT in node.status.conditions)
     if 0 < len(silent) < len(sharing):
         deletion = f"`kubectl delete node {' '.join(silent)}`"
@@ -88,10 +95,10 @@ def duplicate_remedy(sharing: Collection[Node], for_several_machines: str) -> st
 
 
 def may_bootstrap(nodes: Collection[Node], own_name: str) -> bool:
-    """Whether this node may take part in an election of the first IPAM ring, with peers that are not nodes.
+    """Whether this node may vote on the first IPAM ring, in a cluster with peers that are not nodes.
 
-    Nodes have no address until a cloud controller gives them one. Only one of them may start without peers,
-    or each would create a ring of its own.
+    Nodes have no address until a cloud controller gives them one, so a node may know no peer yet. Only the
+    first Node by name may start in that state, or each would create a ring of its own.
     """
     first = min((node.key for node in nodes if node.runs_linux), default=own_name)
     return own_name == first or bool(peer_addresses(nodes, own_name)[0])
@@ -100,18 +107,24 @@ def may_bootstrap(nodes: Collection[Node], own_name: str) -> bool:
 def departed_peers(
     announced: Mapping[PeerName, str], reachable: Set[PeerName], nodes: Set[str]
 ) -> set[PeerName]:
-    """The unreachable peers whose Node is deleted, or belongs to a reachable peer. ``announced``: the name of
-    each peer's Node. ``nodes``: the Nodes that exist."""
+    """The unreachable peers whose Node is deleted, or belongs to a reachable peer by now.
+
+    ``announced``: the name of each peer's Node. ``nodes``: the names of the Nodes that exist.
+    """
     awaiting_peer = nodes - {node for peer, node in announced.items() if peer in reachable}
     return {peer for peer, node in announced.items() if peer not in reachable and node not in awaiting_peer}
 
 
 class Nodes:
-    """A peer's host name is the name of its Node."""
+    """Watches the Nodes and the ConfigMap, for this module's work and for the other parts of the feature.
+
+    ``registry.only`` is the ConfigMap; None if it is missing or not read yet. A peer's host name is the name
+    of its Node.
+    """
 
     def __init__(self, core: Core, client: Client) -> None:
         self._restart = core.restart
-        # Our peer ID and the UID of our Node, as stored. It tells whether the Node was deleted since.
+        # This peer's ID and its Node's UID, as stored. A different UID shows that the Node was recreated.
         self._registration = stored.read(core.records, stored.REGISTRATION, registry.Registration)
         self._runner, self._addresses, self._client = core.runner, core.addresses, client
         self._hosts, self._name = core.runner.node.hosts, core.options.nickname
@@ -130,8 +143,8 @@ class Nodes:
         self.checks = targets, self._check
         self.listeners: list[Callable[[], None]] = [self._check.request]
         """Called when a Node or the ConfigMap has changed, and when a watch has become current."""
-        self.place = f"the ConfigMap {client.namespace}/{registry.NAME}"
-        self._families = stored.read(core.records, stored.FAMILIES, str) or DUAL_STACK  # IP versions
+        self.place = f"the ConfigMap {client.namespace}/{registry.NAME}"  # for messages
+        self._families = stored.read(core.records, stored.FAMILIES, str) or DUAL_STACK  # of pods' addresses
 
         def nodes_changed(keys: Set[str]) -> None:
             targets.request()
@@ -153,10 +166,11 @@ class Nodes:
 
     @property
     def own(self) -> Node | None:
-        """None until all Nodes were listed."""
+        """This node's Node; None until all Nodes were listed, or if it is deleted."""
         return self._nodes.objects.get(self._name) if self._nodes.is_complete else None
 
     def internal_addresses(self) -> dict[str, tuple[Address, ...]]:
+        """The InternalIPs of each Node, by its name."""
         return {node.key: tuple(filter(None, map(parse_ip_address, node.internal_ips))) for node in self.all}
 
     def connected(self) -> dict[PeerName, Node]:
@@ -175,13 +189,14 @@ class Nodes:
 
     @property
     def others_have_network(self) -> bool:
-        """Whether a Node without tulle has a pod network, without which it would not be Ready."""
+        """Whether a Node that is not announced is Ready, which shows that it has some pod network."""
         announced = registry.announced_nodes(self.registry.only or KeyValues()).values()
         others = (node for node in self.all if node.key != self._name and node.key not in announced)
         return any(_READY in node.status.conditions for node in others)
 
     @property
     def is_announced(self) -> bool:
+        """Whether the ConfigMap lists this peer with its Node."""
         config_map = self.registry.only
         return (
             config_map is not None and config_map.data.get(registry.peer_entry(self._hosts.me)) == self._name
@@ -224,7 +239,9 @@ class Nodes:
         return found
 
     def _stalled_claims(self) -> set[tuple[str, str]]:
-        """The pairs (former node, claimant) in which the claimant became unreachable before it reclaimed."""
+        """The claims that cannot be completed, because the claimant is unreachable, as pairs of Node names:
+        (departed node, claimant).
+        """
         config_map = self.registry.only
         if config_map is None or not self._departed_since:
             return set()
@@ -242,7 +259,7 @@ class Nodes:
         if not self._nodes.is_complete:
             return
         wanted, invalid = peer_addresses(self.all, self._name)
-        # ``node_routes`` reports equal InternalIPs, with another remedy.
+        # With --nodes-behind-nat, ``node_routes`` reports duplicate InternalIPs, so check only annotations.
         dialled = (
             node for node in self.all if node.metadata.annotations.peer_address or not self._nodes_behind_nat
         )
@@ -257,7 +274,7 @@ class Nodes:
 
     async def _reconcile(self) -> None:
         config_map, own = self.registry.only, self._nodes.objects.get(self._name)
-        if config_map is None or own is None or not self.is_current:  # nothing is known, so waits start over
+        if config_map is None or own is None or not self.is_current:  # without facts, restart the timers
             self._departed_since.clear()
             self._stalled_since.clear()
             return
@@ -276,6 +293,7 @@ class Nodes:
         await self._reclaim(config_map)
 
     async def _register(self, own: Node) -> None:
+        """Store which Node this host's state belongs to, and wait until that is on disk."""
         registration = registry.Registration(self._hosts.me, own.metadata.uid)
         if registration != self._registration:
             self._runner.node.keep(stored.record(stored.REGISTRATION, registration))
@@ -283,7 +301,10 @@ class Nodes:
             self._registration = registration
 
     async def _publish_ring(self, config_map: KeyValues) -> None:
-        """Update the ConfigMap's copy of the ring if ownership differs. Free counts change too often."""
+        """Update the ConfigMap's copy of the ring if the owners of ranges differ.
+
+        The counts of free addresses are not compared, because they change too often.
+        """
         ring, version = self._addresses.allocator.ring, config_map.metadata.resource_version
         if not ring.entries or self._compared == (ring.digest, version):
             return
@@ -305,7 +326,11 @@ class Nodes:
         await self.publish(registry.address_entry, address)
 
     async def publish(self, entry: Callable[[PeerName], str], value: str | None) -> None:
-        """Set or remove one of this node's entries in the ConfigMap. Raises ApiError."""
+        """Set one of this node's entries in the ConfigMap, or remove it if ``value`` is None. Raises
+        ApiError.
+
+        ``entry`` makes the key from a peer ID, as ``registry.address_entry`` does.
+        """
         config_map, key = self.registry.only, entry(self._hosts.me)
         if config_map is not None and config_map.data.get(key) != value:
             await self._client.update(self._config_map_path, {key: value})
@@ -318,6 +343,7 @@ class Nodes:
         return await self._client.update(self._config_map_path, entries, config_map.metadata.resource_version)
 
     async def _reclaim(self, config_map: KeyValues) -> None:
+        """Track the departed peers, including Weave Net's, and remove those that departed ``GRACE`` ago."""
         tulle_peers, owners = registry.announced_nodes(config_map), self._addresses.allocator.ring.owners
         weave_peers = (
             registry.weave_nodes(self._weave_registry.only) if self._weave_registry.only is not None else {}
@@ -336,10 +362,11 @@ class Nodes:
                 await self._remove(peer, announced[peer], config_map)
 
     async def _remove(self, peer: PeerName, node: str, config_map: KeyValues) -> None:
-        """Take one step of removing a departed peer: 1. claim it, 2. take its ranges, 3. delete its entries.
+        """Take the next step of removing a departed peer: 1. claim it, 2. take its ranges, 3. delete its
+        entries.
 
-        The announcement stays while any ring may still give ranges to the peer: the copy, or the ring of an
-        owner that is unreachable now.
+        Step 3 waits while another ring may still list the peer as an owner: the ConfigMap's copy, or the ring
+        of an owner that is unreachable now.
         """
         owners = self._addresses.allocator.ring.owners
         members, copy = self._runner.node.members, registry.ring_in(config_map)
@@ -347,7 +374,7 @@ class Nodes:
         claimant = config_map.data.get(claim)
         if peer in owners and claimant != self._name:  # step 1; if another Node has claimed it, wait
             if claimant not in self._nodes.objects:  # no claim, or its claimant was deleted too
-                # A peer of Weave Net gets an announcement too, with which the claim is removed.
+                # Also announce a Weave Net peer: step 3 deletes only the claims of announced peers.
                 entries = {claim: self._name, announcement: node}
                 await self._client.update(
                     self._config_map_path, entries, config_map.metadata.resource_version

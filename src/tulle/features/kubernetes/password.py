@@ -1,8 +1,9 @@
 """Keeps the password of the cluster in the Secret ``tulle``, from which new nodes take it.
 
-The first node fills the empty Secret; the API server accepts only one such write. After ``rotate``,
-``revoke`` or ``lock``, a node replaces the password there if it has seen that password being superseded. So a
-node that is behind the others never undoes a change.
+The first node fills the empty Secret; the API server accepts only one such write. Later, ``cluster rotate``,
+``host revoke`` and ``cluster encrypt`` change the password, and the nodes update the Secret. A node
+overwrites only a password that it has used itself and has replaced since. So a node that has not learned the
+new password yet never undoes the change.
 """
 
 import logging
@@ -22,7 +23,7 @@ log = logging.getLogger(__name__)
 
 NAME = "tulle"
 UNENCRYPTED = ""
-_MAX_DIGESTS = 32
+_MAX_DIGESTS = 32  # how many of its passwords a node remembers
 _INTERVAL = 4.0
 
 
@@ -30,7 +31,7 @@ def password_in(secret: KeyValues) -> str | None:
     """The password in the Secret, or ``UNENCRYPTED``; None if the Secret is empty.
 
     A final newline is removed, because ``kubectl create secret --from-file`` keeps the file's newline. All
-    other bytes stay, because a cluster may use them.
+    other bytes stay, because they may be part of the password of a running cluster.
     """
     if password := b64decode(secret.data.get("password", "")).decode(errors="replace").rstrip("\r\n"):
         return password
@@ -52,9 +53,10 @@ async def read_or_create(client: Client, known: str | None) -> str:
 
 
 async def prepare_for_new_cluster(client: Client) -> None:
-    """Read a password that no node uses yet as ``--password-file`` does, and store the result for all nodes.
+    """Check and normalize a password that the user has put in the Secret, and that no node uses yet.
 
-    Raises UserError for a password that is a mistake, and ApiError.
+    The same rules as for ``--password-file`` apply, and the result is written back for all nodes. Raises
+    UserError for an unacceptable password, and ApiError.
     """
     secret = await client.get(f"{client.own('secrets')}/{NAME}", KeyValues)
     if secret is not None and (stored_password := password_in(secret)):
@@ -64,6 +66,7 @@ async def prepare_for_new_cluster(client: Client) -> None:
 
 
 async def _write(client: Client, secret: KeyValues, password: str) -> None:
+    """Write the password, or ``UNENCRYPTED``, unless the Secret has changed since ``secret`` was read."""
     data = {
         "password": b64encode(password.encode()).decode() or None,
         "unencrypted": None if password else "",
@@ -80,7 +83,11 @@ def _digest(password: str) -> str:
 
 
 class PasswordSecret:
-    """Keeps the Secret up to date. A daemon reads it only at its start."""
+    """Updates the Secret when the cluster's password changes, and stores the Secret's password on this node.
+
+    A daemon adopts the Secret's password only when it starts. So a daemon without peers restarts if the
+    Secret gets a password that it has never used.
+    """
 
     def __init__(self, core: Core, client: Client) -> None:
         self._node, self._pump = core.runner.node, core.runner.pump

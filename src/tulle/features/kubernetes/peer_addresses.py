@@ -1,4 +1,8 @@
-"""The addresses of nodes and starting pods, which network policies need, and Pod objects lack."""
+"""Collects the addresses that network policies need and that Pod objects lack.
+
+These are the addresses of nodes, and of *starting pods*: pods that are connected, but whose address the
+kubelet has not reported yet. ``pod_announcer`` gossips the latter.
+"""
 
 from collections.abc import Mapping, Sequence
 
@@ -17,7 +21,7 @@ class PeerAddresses(msgspec.Struct, frozen=True):
     starting_pods: Mapping[tuple[str, str], StartingPod] = {}  # of other nodes, by node name and pod key
     nodes: NodeAddresses = {}  # the InternalIPs of each node, by its address on the pod network
     own_ips: tuple[Address, ...] = ()  # the InternalIPs of this node; none if its Node object is deleted
-    node_names: Mapping[Address, str] = {}  # by each address of a node
+    node_names: Mapping[Address, str] = {}  # the name of the node that has each address
 
 
 def peer_addresses(
@@ -26,7 +30,10 @@ def peer_addresses(
     internal_ips: Mapping[str, tuple[Address, ...]],
     gossiped: Mapping[PeerName, Sequence[StartingPod]],
 ) -> PeerAddresses:
-    """A peer is believed only about the pods of the Node that has announced its peer ID in ``config_map``."""
+    """Combine the ConfigMap, the InternalIPs by Node name, and the starting pods that each peer has gossiped.
+
+    A peer's gossip applies only to pods on its own Node, which is the Node that ``config_map`` lists for it.
+    """
     announced = registry.announced_nodes(config_map)
     starting = {(node, pod.key): pod for peer, node in announced.items() for pod in gossiped.get(peer, ())}
     node_at = {

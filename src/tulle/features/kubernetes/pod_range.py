@@ -1,11 +1,14 @@
-"""Creates the first IPAM ring, and changes the pod range when the user asks for that in the ConfigMap.
+"""Creates the first IPAM ring, and changes the pod range when the user asks for that in the ConfigMap
+``tulle``.
 
-The API server accepts only one write for each version of the ConfigMap. So there is one first ring, even if
-the nodes cannot reach each other. Only a fully started daemon proposes a ring: a node that cannot start must
-not own the range.
+A node proposes a ring by writing it to the ConfigMap. The API server accepts only one write for each version
+of the ConfigMap, so there is one first ring, even if the nodes cannot reach each other. Only a fully started
+daemon proposes a ring, because a node that cannot start must not own the range.
 
-To change the range, each node discards its state and restarts. *The cluster's ranges* are those that
-Kubernetes has configured for pods and Services. ``nodes.registry`` watches the ConfigMap.
+To change the range, each node discards its state and restarts.
+
+*The cluster's ranges* are those that Kubernetes has configured for pods and Services. ``nodes.registry.only``
+is the watched ConfigMap.
 """
 
 import logging
@@ -30,8 +33,9 @@ from tulle.resources.kubernetes import KeyValues
 log = logging.getLogger(__name__)
 
 FORMER_RING_WAIT = 20.0
-"""Seconds for which a new node waits for a ring if other Nodes have a pod network. They may run tulle and
-still have a ring, if the ConfigMap was deleted and created again."""
+"""Seconds for which a new node waits before it proposes a ring, if other Nodes already have a pod network. If
+the ConfigMap was deleted and recreated, those Nodes may run tulle, and will write their ring to it again.
+"""
 _INTERVAL, _PROBLEM_INTERVAL = 600.0, 20.0
 """Seconds between two readings of the cluster's ranges, without and with a problem."""
 
@@ -39,7 +43,7 @@ _INTERVAL, _PROBLEM_INTERVAL = 600.0, 20.0
 async def requested_range(
     config_map: KeyValues, cluster: ClusterRanges, options: LaunchOptions
 ) -> IPv4Network | None:
-    """The range that the user has written in the ConfigMap. Raises UserError if this node cannot use it."""
+    """The range that the user has requested in the ConfigMap, if any. Raises UserError if it is unusable."""
     if not (text := config_map.data.get(registry.NEW_RANGE_ENTRY, "").strip()):
         return None
     wanted, subnet = flag_values.allocation_range(text), options.ipalloc_default_subnet
@@ -53,10 +57,12 @@ async def requested_range(
 
 
 class PodRange:
+    """Handles range requests and the IPAM bootstrap, and reports a range that does not fit the cluster."""
+
     def __init__(self, core: Core, client: Client, nodes: Nodes) -> None:
         self._core, self._client, self._nodes = core, client, nodes
         self._range = core.addresses.allocator.config.allocation_range
-        self._cluster: ClusterRanges | None = None
+        self._cluster: ClusterRanges | None = None  # the cluster's ranges, as read at ``_read_at``
         self._read_at = self._started = now().mono
         self._unreadable: Problem | None = None
         """Set while the API server forbids reading the cluster's ranges."""
@@ -117,7 +123,7 @@ class PodRange:
             if self._unreadable is None:
                 await self._discard_state_and_restart(f"the pod range changes from {self._range} to {wanted}")
                 return None
-            wanted = None  # the cluster's ranges are unknown, so it may overlap the Services
+            wanted = None  # ignore the request: without the cluster's ranges, it may overlap the Services
         self._handled_request = request
         if self._core.addresses.allocator.ring.entries:
             return None  # already bootstrapped
@@ -172,10 +178,10 @@ class PodRange:
             log.info("another node has created the IPAM ring, with another range; starting again")
             self._core.restart()
             return None
-        # Only the default, an observer that ``launch`` has set, takes its first ring from the ConfigMap.
+        # Propose a ring only if ``launch`` has made this node an observer, and the user chose no other mode.
         if options.ipalloc_init != Observer() or options.chosen_bootstrap is not None:
             return None  # the ring comes from hosts that do not read the ConfigMap
-        announced = registry.announced_nodes(config_map)  # the watch may be ahead of ``config_map`` by now
+        announced = registry.announced_nodes(config_map)  # not from the watch, which may be newer by now
         if self._core.runner.node.mesh.self_name not in announced:
             return None  # this node has not written its own entry yet
         remaining = self._started + FORMER_RING_WAIT - now().mono
@@ -184,4 +190,4 @@ class PodRange:
         ring = Ring(*whole).divide(self._nodes.reachable() & announced.keys())
         if await self._nodes.write_ring(ring, config_map):
             log.info("created the IPAM ring for %s", self._range)
-        return None  # the watch brings the ring that has won
+        return None  # the watch reports the winning ring, which the next call adopts

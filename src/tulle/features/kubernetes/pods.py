@@ -1,7 +1,10 @@
-"""Connects pods, and gives the node its own address among them.
+"""Connects pods, and gives the node its own address on the pod network.
 
-Pods get addresses in rotation, not the lowest free one. Other nodes learn late that a pod has stopped, or not
-at all while they lack the API server or their daemon. Their policies must not take a new pod for the old one.
+Pods get addresses in rotation, instead of the lowest free one, so that an address is reused late. Other nodes
+learn only with a delay that a pod has stopped, and not at all while they lack the API server or their daemon.
+Until then, their network policies would treat a new pod with that address as the old pod.
+
+For the same reason, a free address is *avoided* while another Pod object still lists it.
 """
 
 import asyncio
@@ -33,7 +36,7 @@ from tulle.text import some_of
 log = logging.getLogger(__name__)
 
 MAX_WAIT, _POLL = 20.0, 0.05
-"""Seconds that a new pod waits for this node. After that, kubelet tries again."""
+"""Seconds that a new pod waits for this node before kubelet must retry, and between two checks meanwhile."""
 _POLICY_POLL = 1.0
 """Seconds between two requests for a namespace's policies while the watch lags."""
 MAX_LAG, _RELIST_PAUSE = 3.0, 10.0
@@ -41,7 +44,7 @@ MAX_LAG, _RELIST_PAUSE = 3.0, 10.0
 _SPARE = "kubernetes:spare"
 """The prefix of the holders with which ``_request_space`` allocates addresses for a moment."""
 _SPACE_TIMEOUT = 2.0
-"""Seconds after which a pod that waits for another node's addresses looks at this node's addresses again."""
+"""Seconds to wait for addresses from another node, before this node's own addresses are searched again."""
 _SEE_STATUS = "`tulle status` on this node says why"
 _WATCH_LAGS = (
     "kubelet tries again. If the pod waits longer, check the API server and this node's connection to it"
@@ -49,7 +52,7 @@ _WATCH_LAGS = (
 
 
 def sandboxes_of(core: Core) -> Mapping[int, Sandbox]:
-    """The connected pods, by address."""
+    """The network namespace and veth of each connected pod, by address."""
     return {
         int(address.ip): Sandbox(endpoint.container.name, endpoint.veth)
         for endpoint in core.containers.endpoints
@@ -59,7 +62,9 @@ def sandboxes_of(core: Core) -> Mapping[int, Sandbox]:
 
 
 def restore_names(core: Core) -> None:
-    """Take the pod names from the stored attachments, if they were too long for their veths' aliases."""
+    """After a restart, restore the pod names that were too long for their veths' aliases, from the stored
+    attachments.
+    """
     containers = core.containers
     for endpoint in containers.endpoints:
         record = containers.attachments.get(endpoint.container.id, endpoint.network)
@@ -72,7 +77,10 @@ def restore_names(core: Core) -> None:
 def next_address(
     first_free: Callable[[Range], int | None], subnet: Range, last: int, is_avoided: Callable[[int], bool]
 ) -> IPv4Address | None:
-    """A free address that is not avoided: after ``last``, or else from the beginning of the subnet."""
+    """A free address that is not avoided; None if there is none.
+
+    The search begins after ``last``, the address of the previous pod, and wraps around to the subnet's start.
+    """
     middle = min(max(last + 1, subnet.start), subnet.end)
     unsearched = [Range(subnet.start, middle), Range(middle, subnet.end)]
     while unsearched:
@@ -86,11 +94,15 @@ def next_address(
 
 
 class Pods:
-    """Connects a new pod only when the node is ready and the pod's policies are known.
+    """Connects a new pod once the node is ready and the pod's policies are known.
 
-    ``policies`` None: another controller enforces them. ``list_again`` is for stale watches. ``pool``
-    returns the subnet from which new addresses come. ``is_announced``: whether the ConfigMap lists this node.
-    A pod is identified by its key, ``namespace/name``.
+    A pod is identified by its key, ``namespace/name``. The arguments:
+
+    - ``policies``: None if another controller enforces the policies.
+    - ``is_announced``: whether the ConfigMap lists this node.
+    - ``range_may_change``: whether a request for another pod range is pending.
+    - ``list_again``: makes all watches of the API server list their objects again, if one is stale.
+    - ``pool``: returns the subnet from which new addresses come.
     """
 
     def __init__(
@@ -111,7 +123,7 @@ class Pods:
         """The addresses that were chosen for pods that are still being connected."""
         self._spare_numbers = itertools.count()
         self._withheld: list[int] = []
-        """The avoided addresses, while no others are free in the cluster. For the status."""
+        """For ``status``: the avoided addresses, while they are the only free addresses in the cluster."""
         self.node_has_address = False
 
     async def expose_node(self) -> float | None:
@@ -139,7 +151,7 @@ class Pods:
         return None
 
     async def connect(self, request: ConnectRequest, attach: Connect) -> Endpoint:
-        """Connect a pod with ``attach``. It keeps the cluster's DNS. Raises UserError."""
+        """Connect a pod by calling ``attach``. tulle leaves the pod's DNS queries alone. Raises UserError."""
         if not request.pod or request.network is not None:
             raise UserError(
                 "this host is a Kubernetes node, where tulle connects only pods, to its shared network"
@@ -172,8 +184,8 @@ class Pods:
     async def _wait_for_cluster(self, request: ConnectRequest) -> None:
         """Wait until this node is ready, and knows the pod and its policies.
 
-        If the API server has an object that a watch still lacks after ``MAX_LAG``, the watch is dead or from
-        before a restore of etcd. Then all watches list again.
+        If a watch still lacks an object after ``MAX_LAG`` although the API server has it, the watch is dead
+        or dates from before a restore of etcd. All watches then list their objects again.
         """
         clock, policies = asyncio.get_running_loop().time, self._policies
         verify_at = clock() + MAX_LAG
@@ -244,7 +256,7 @@ class Pods:
         return self._policies.listed_by(address) if self._policies is not None else ()
 
     def _is_avoided(self, pod: str, address: int) -> bool:
-        """An address is avoided while another Pod object lists it: policies would confuse the two pods."""
+        """Whether ``pod`` must not get this address, because another pod is getting it or lists it."""
         return address in self._reserved or any(other != pod for other in self._listed_by(address))
 
     async def _choose_address(self, pod: str = "") -> IPv4Address:
@@ -259,17 +271,21 @@ class Pods:
                 self._last_address, self._withheld = int(found), []
                 self._core.runner.node.keep(stored.record(stored.LAST_ADDRESS, self._last_address))
                 return found
-            with suppress(TimeoutError):  # a pod that listed a free address may be deleted by now
+            # Search again after the timeout: the Pod object that listed an avoided address may be deleted.
+            with suppress(TimeoutError):
                 async with asyncio.timeout(_SPACE_TIMEOUT):
                     has_space = await self._request_space(subnet, is_avoided)
-                    await asyncio.sleep(0 if has_space else 1)  # the request need not have yielded
+                    # Always yield to the event loop, because ``_request_space`` may not have.
+                    await asyncio.sleep(0 if has_space else 1)
 
     async def _request_space(self, subnet: IPv4Network, is_avoided: Callable[[int], bool]) -> bool:
-        """Obtain a free address that is not avoided. False if only avoided ones are left in the cluster;
-        UserError if none is.
+        """Make this node own a free address that is not avoided, and return whether that has succeeded.
 
-        The allocator asks other hosts for space only if no address is free, so the avoided addresses are
-        allocated too, for the duration of the call.
+        False means that the cluster has only avoided addresses left. Raises UserError if it has none at all.
+
+        The allocator asks other hosts for space only when this node has no free address. So this method
+        allocates addresses for temporary holders until it gets one that is not avoided, and then releases
+        them all.
         """
         addresses, holders, avoided = self._core.addresses, [], []
         try:

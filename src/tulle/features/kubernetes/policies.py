@@ -1,13 +1,14 @@
 """Enforces NetworkPolicy objects for the pods of this node.
 
-Watches only note which objects have changed. A thread applies them to the compiler and writes the difference
-to the kernel, so the event loop never waits for either. Until everything was listed once, the tables of the
+Watches of Pods, Namespaces and NetworkPolicies only note which objects have changed, by their keys
+(NAMESPACE/NAME). A thread then passes the changes to the ``PolicyCompiler`` and writes the difference to
+nftables, so the event loop never waits for either. Until everything was listed once, the tables of the
 previous daemon stay as they are.
 
 A pod's address reaches the API server only after the pod has started. So nodes gossip the addresses of their
 *starting pods*, and policies admit such a pod from its first packet.
 
-A new pod waits until its policies are known, and is connected inside ``protecting``. Keys are NAMESPACE/NAME.
+``Pods`` lets a new pod wait until ``knows_pod`` is true, and connects it inside ``protecting``.
 """
 
 import asyncio
@@ -43,12 +44,15 @@ from tulle.resources.network_policy.ruleset import Address, Ruleset, pod_number
 
 _GROUP = "/apis/networking.k8s.io/v1"
 _IPVS_LINK = "kube-ipvs0"
-"""IPVS replaces the address of a Service after the input hook, and sends packets past the forward hook."""
+"""This interface shows that kube-proxy uses IPVS, with which the policies fail for Services: IPVS replaces a
+Service's address after the input hook, and its packets skip the forward hook.
+"""
 _PACE = 0.05
 """Seconds between two transactions, so that a rollout is written in batches."""
 _GIL_SWITCH_INTERVAL = 0.0005
-"""Seconds for which the thread keeps the interpreter when the event loop needs it. The loop waits that long
-after each system call, and Python's default of 5 ms would stall the traffic of the sleeve."""
+"""Seconds for which the compiling thread keeps the GIL when the event loop needs it. The loop waits that long
+after each system call, and Python's default of 5 ms would stall the traffic of the sleeve.
+"""
 _BRIDGE_FILTERS = "bridge/bridge-nf-call-iptables", "bridge/bridge-nf-call-ip6tables"
 
 Setter = Callable[[str, Any], None]
@@ -56,7 +60,11 @@ Setter = Callable[[str, Any], None]
 
 
 class Policies:
-    """``sandboxes`` returns the *sandbox*, the network namespace, of each connected pod by address."""
+    """Watches the cluster's pods and policies, and keeps this node's policy tables up to date.
+
+    ``node``: the name of this node. ``sandboxes`` returns the *sandbox*, the network namespace, of each
+    connected pod by address. ``reserved``: the subnets from which tulle adds addresses to this node.
+    """
 
     def __init__(
         self,
@@ -78,7 +86,9 @@ class Policies:
         """The objects that have changed since the last compilation, by kind."""
         self._being_connected: dict[int, Sandbox] = {}  # the pods inside ``protecting``, by address
         self._peers: PeerAddresses | None = None
-        """Nothing is written until they are known, or what an ipBlock allows would change for a moment."""
+        """The addresses of nodes and starting pods. No table is written while this is None, because an
+        ipBlock depends on the nodes' addresses, and would briefly allow something else.
+        """
 
         # The results of the last compilation.
         self.connected_pods: Mapping[StartingPod, bool] = {}
@@ -159,10 +169,12 @@ class Policies:
         return self._write_error or next((watch.problem for watch in self.watches if watch.problem), "")
 
     def set_peers(self, peers: PeerAddresses) -> None:
+        """Update the addresses of nodes and starting pods, and recompile the pods whose addresses changed."""
         before = self._peers or PeerAddresses()
         peers = replace(peers, own_ips=peers.own_ips or before.own_ips)  # pods outlive a deleted Node
         if peers != self._peers:
-            self._peers, changed = peers, peers.starting_pods.items() ^ before.starting_pods.items()
+            self._peers = peers
+            changed = peers.starting_pods.items() ^ before.starting_pods.items()
             self._changed_keys[self._compiler.set_pod] |= {key for (_, key), _ in changed}
             self.check.request()
 
@@ -173,14 +185,14 @@ class Policies:
             self.check.request()
 
     async def denied_connections(self, query: DeniedQuery) -> list[DeniedConnection]:
-        """Raises OSError."""
+        """The latest dropped connections that match ``query``. Raises OSError."""
         flows = await asyncio.to_thread(pods_denied.read_flows)
         async with self._lock:
             described = self._denials.describe(flows, self.ruleset or Ruleset(), query)
             return await uncancelled(asyncio.to_thread(list, islice(described, MAX_DENIED)))
 
     async def denied_packets(self) -> Mapping[tuple[str, Direction], int]:
-        """By namespace and direction. Raises OSError."""
+        """The numbers of dropped packets, by namespace and direction. Raises OSError."""
         if not self._has_isolated_pods:
             return self._tables.denied
         async with self._lock:
@@ -205,8 +217,10 @@ class Policies:
         return self._compiler.listed_by(address)
 
     def knows_pod(self, key: str, uid: str) -> bool:
-        """Whether the policies of a pod are known. A new pod needs current watches, because its policies may
-        have been created with it. A pod that has an address and only gets another sandbox needs none.
+        """Whether a pod of this node and its policies are known, so that it can be connected.
+
+        For a new pod, all watches must be current, because its policies may have been created together with
+        it. That is not required for a pod that already has an address, and only gets a new sandbox.
         """
         pod = self._pods.objects.get(key)
         if pod is None or pod.spec.node_name != self._node or uid not in ("", pod.runtime_uid):
@@ -239,12 +253,12 @@ class Policies:
 
     @asynccontextmanager
     async def protecting(self, key: str, address: IPv4Address) -> AsyncIterator[None]:
-        """The policies of a pod are in force before it is connected inside this block. Raises OSError."""
+        """Put a pod's policies in force, for a block in which the caller connects the pod. Raises OSError."""
         self._being_connected[int(address)] = Sandbox(key)
         try:
             await self.reconcile()
             yield
-            await self.reconcile()  # with its veth
+            await self.reconcile()  # again, now that the pod's veth is known
         finally:
             del self._being_connected[int(address)]
             self.check.request()
@@ -276,8 +290,11 @@ class Policies:
             self._note_released_addresses()
 
     def _note_released_addresses(self) -> None:
-        """Have the conntrack entries of other nodes' released pod addresses deleted. The entries of a local
-        address are deleted only when the next pod gets it."""
+        """Remember which pods have released addresses, and schedule the deletion of their conntrack entries.
+
+        Only other nodes' pods are scheduled. ``Pods`` deletes the entries of a local address when the next
+        pod gets it.
+        """
         released, assigned = self._compiler.take_address_changes()
         self._denials.remember({address: pod.key for address, pod in released.items()})
         remote = [address for address, pod in released.items() if pod.spec.node_name != self._node]
@@ -300,6 +317,7 @@ class Policies:
         peers: PeerAddresses,
         from_scratch: bool,
     ) -> None:
+        """Compile and write, in a thread. An object that is None in ``changes`` was deleted."""
         self._compiler.set_nodes(peers.nodes, peers.own_ips)
         self._compiler.set_flannel_subnets(self._flannel_subnets)
         for setter, objects in changes.items():
@@ -322,7 +340,7 @@ class Policies:
 
 
 def _with_gossiped_ip(found: Object | None, peers: PeerAddresses) -> Object | None:
-    """A starting pod gets the address that its node has gossiped. Other objects are unchanged."""
+    """If ``found`` is a starting pod, a copy with the address that its node has gossiped; else ``found``."""
     if not isinstance(found, Pod):
         return found
     starting = peers.starting_pods.get((found.spec.node_name, found.key))

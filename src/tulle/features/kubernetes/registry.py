@@ -22,7 +22,7 @@ from tulle.resources.kubernetes import KeyValues, Node
 NAME, WEAVE_NAME = "tulle", "weave-net"
 RING_ENTRY = "ring"
 FAMILIES_ENTRY = "families"
-"""The address families of pods, written with the first ring. Without it, pods have IPv4 and IPv6."""
+"""The address families of pods, written with the first ring. If it is missing, pods have IPv4 and IPv6."""
 NEW_RANGE_ENTRY = "new-range"
 """Written by users, to change the pod range."""
 _PEER = "peer."
@@ -47,8 +47,9 @@ class Registration(msgspec.Struct, frozen=True):
         """Whether the peer's state belongs to a former Node: its addresses were reclaimed, it was in another
         cluster, or the disk was copied.
 
-        That takes both a new UID and a claimed or missing announcement. Neither is enough alone: a Node that
-        was deleted by mistake also gets a new UID, and a reapplied manifest also has an empty ConfigMap.
+        Two conditions must hold: the Node has a new UID, and the peer's announcement is claimed or missing.
+        Neither is enough alone. A Node that was deleted by mistake also gets a new UID, and reapplying the
+        manifest can also leave an empty ConfigMap.
         """
         is_announced = registry.data.get(peer_entry(self.peer)) == node.key
         is_reclaimed = claim_entry(self.peer) in registry.data
@@ -88,16 +89,17 @@ def node_address(registry: KeyValues, peer: PeerName) -> IPv4Address | None:
 
 
 def announced_nodes(registry: KeyValues) -> dict[PeerName, str]:
+    """The name of the Node of each peer that has announced itself."""
     found = {}
     for key, node in registry.data.items():
         if key.startswith(_PEER):
-            with suppress(ValueError):  # not an announcement, so nobody's addresses are taken
+            with suppress(ValueError):  # ignore a malformed key, so that it costs no peer its addresses
                 found[parse_name(key.removeprefix(_PEER).replace("-", ":"))] = node
     return found
 
 
 def weave_nodes(config_map: KeyValues) -> dict[PeerName, str]:
-    """The same announcements in the ConfigMap of Weave Net; none if they cannot be read."""
+    """Like ``announced_nodes``, for the ConfigMap of Weave Net. Empty if its list cannot be read."""
     try:
         listed = msgspec.json.decode(config_map.metadata.annotations.weave_peers, type=_WeavePeers)
         return {parse_name(peer.peer_name): peer.node_name for peer in listed.peers}

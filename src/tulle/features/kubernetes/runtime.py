@@ -21,7 +21,10 @@ _INTERVAL = 30.0
 
 
 class Runtime:
-    """``pods`` returns the pods of this node, as far as they are known."""
+    """Wraps the connecting of each pod, and checks the node's CNI plugins periodically.
+
+    ``pods`` returns the pods of this node, as far as they are known.
+    """
 
     def __init__(self, core: Core, pods: Callable[[], Iterable[Pod]]) -> None:
         self._core, self._pods = core, pods
@@ -29,7 +32,7 @@ class Runtime:
         self._namespaces = NamespaceMount()  # restarts the daemon if it cannot see new pods' namespaces
         self.check = Check("the CNI plugins of this node", self._reconcile, _INTERVAL)
         self._plugins: cni_files.NodePlugins | None = None
-        if core.options.socket == DEFAULT_SOCKET:  # the plugin reaches no other daemon
+        if core.options.socket == DEFAULT_SOCKET:  # the plugin cannot reach a daemon at another socket
             cni_files.request_pins()  # the plugin mounts each pod's namespace where this daemon sees it
             self._plugins = cni_files.NodePlugins()
 
@@ -46,8 +49,9 @@ class Runtime:
         return self._plugins.obstacle() if self._plugins is not None else ""
 
     def problems(self, keeps_flannel: bool) -> list[Problem]:
-        """``keeps_flannel``: the node still uses flannel during a migration, so no calls of tulle are
-        expected.
+        """Why the runtime does not call tulle, or does not pass it the bandwidth annotations.
+
+        ``keeps_flannel``: the node still uses flannel during a migration, so no calls of tulle are expected.
         """
         if obstacle := self.unavailable():
             return [Problem(Code.KUBE_CNI_UNUSED, obstacle)]

@@ -1,7 +1,8 @@
 """Deletes the conntrack entries of former pods.
 
-Policies check only new connections. A pod that gets the address of a former pod would otherwise continue that
-pod's connections, on its own node and on the nodes of their other ends.
+Policies check only new connections. If the entries stayed, a pod that gets a former pod's address could
+continue that pod's connections unchecked. So they are deleted both on the pod's own node, and on the nodes at
+the other ends of its connections.
 """
 
 import asyncio
@@ -13,7 +14,7 @@ from tulle.host.netlink import conntrack
 from tulle.networks.ipv6 import with_prefix
 
 _PACE = 1.0
-"""Seconds between two searches, because the kernel walks its whole table for each."""
+"""Seconds between two deletions, because the kernel walks its whole conntrack table for each."""
 
 
 async def forget(addresses: Iterable[IPv4Address]) -> None:
@@ -25,7 +26,7 @@ async def forget(addresses: Iterable[IPv4Address]) -> None:
 class StaleConnections:
     """Collects the addresses that pods on other nodes have released, and deletes their entries in batches.
 
-    A node postpones that until a NetworkPolicy *isolates* (selects) one of its pods.
+    The deletion is postponed while no pod of this node is *isolated*, that is, selected by a NetworkPolicy.
     """
 
     def __init__(self) -> None:
@@ -38,7 +39,7 @@ class StaleConnections:
         ``isolates``: whether this node has isolated pods.
         """
         self._released.update(released)
-        if not isolates:  # these pods can open any connection anyway
+        if not isolates:  # the new pods may open any connection anyway, so their entries can stay
             self._released.difference_update(assigned)
         elif self._released:
             self.check.request()

@@ -1,7 +1,8 @@
-"""Finds out what the underlay has at the InternalIPs of other nodes, from the mesh's links or by a probe.
+"""Finds out what the underlay reaches at the InternalIPs of other nodes, for ``node_routes``.
 
 Private addresses repeat between sites, so an InternalIP may reach its node, an unrelated machine, or nothing.
-A probe is a TCP connection to the mesh port.
+If the mesh has a link to the address, that link tells which. Otherwise the address is *probed* with a TCP
+connection to the mesh port.
 """
 
 import asyncio
@@ -20,27 +21,30 @@ from tulle.mesh.views import LinkView
 from tulle.resources.network_policy.ruleset import Address
 
 MAX_REPEATED_PROBES = 16
-"""In each round, so that the cost does not grow with the cluster."""
+"""The most probes that are repeated in one round, so that the cost does not grow with the cluster."""
 _PROBE_TIMEOUT = 2.5
 
 
 class Found(Enum):
+    """What the underlay reaches at a node's InternalIP."""
+
     NOTHING = auto()
     OTHER_MACHINE = auto()
     NODE_IN_SITE = auto()
     NODE_ELSEWHERE = auto()
-    """Beyond NAT or at a public address, where a firewall probably admits only the mesh port."""
+    """The node, but beyond NAT or at a public address, where a firewall probably admits only the mesh
+    port."""
 
 
 class Finding(NamedTuple):
-    """``holder`` describes the other machine."""
+    """The result for one address. With ``OTHER_MACHINE``, ``holder`` describes that machine for messages."""
 
     kind: Found
     holder: str = ""
 
 
 class Underlay:
-    """Caches the results of its probes."""
+    """Surveys the InternalIPs of other nodes, and caches the results of its probes."""
 
     def __init__(self, mesh: Mesh) -> None:
         self._mesh, self._port = mesh, mesh.config.port
@@ -50,7 +54,7 @@ class Underlay:
     async def survey(
         self, claims: Mapping[Address, PeerName], own: Set[Address], repeats: bool
     ) -> dict[Address, Finding]:
-        """Find out what is at each address of ``claims``, which has the peer whose Node lists that address.
+        """Find out what is at each address. ``claims`` maps each InternalIP to the peer whose Node lists it.
 
         ``own``: this node's addresses. An address without a link is probed once; with ``repeats``, the oldest
         results are also renewed.
@@ -77,6 +81,7 @@ class Underlay:
         return {address: finding for (address, _), finding in self._probed.items()} | without_probe
 
     def _of_links(self, peer: PeerName, links: list[LinkView]) -> Finding:
+        """Tell from the ``links`` to one address whether ``peer`` is there, and is in this site."""
         link = next((link for link in links if link.peer == peer), None)
         if link is None:
             return Finding(Found.OTHER_MACHINE, "another host")
@@ -113,8 +118,11 @@ class Underlay:
         return Finding(Found.NODE_ELSEWHERE if is_confirmed else Found.NOTHING)
 
     async def _looks_like_scan(self, address: Address, peer: PeerName) -> bool:
-        """Whether a probe would go to the router again, for another site's private address that was silent
-        last time. That would look like a port scan."""
+        """Whether to skip a probe, because repeating it would look like a port scan to the router.
+
+        That applies to another site's private address that was silent last time, and is not on a local
+        subnet.
+        """
         was_silent = self._probed.get((address, peer)) == Finding(Found.NOTHING)
         if not (was_silent and self._mesh.is_private_elsewhere(str(address))):
             return False

@@ -70,7 +70,7 @@ class UnreachedNodes:
         return registry.announced_nodes(self._nodes.registry.only or KeyValues())
 
     def _at_own_address(self) -> set[str]:
-        """The Nodes with this node's address, as after a rename. They are reported as duplicates."""
+        """The Nodes with this node's address, as after a rename. Other code reports them as duplicates."""
         own = self._nodes.own
         address = own.peer_address if own is not None else ""
         return {node.key for node in self._nodes.all if address and node.peer_address == address}
