@@ -39,9 +39,8 @@ class ApiEndpoints:
         return (own.pop(), found.ports[0].port) if own and found.ports else None
 
     def problems(self) -> list[Problem]:
-        """A problem for each input chain of other software that drops connections from pods to the local API
-        server.
-        """
+        """A problem for each input chain of other software that drops connections from pods to
+        the local API server."""
         gateway = self._firewall.config.gateway  # this node as default gateway; ``inside`` is the pod range
         if gateway is None or gateway.inside is None or (local := self.local()) is None:
             return []

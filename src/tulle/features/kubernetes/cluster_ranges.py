@@ -137,9 +137,8 @@ def how_to_change(new: IPv4Network) -> str:
 
 
 async def read(client: Client, nodes: Iterable[Node], own_name: str) -> ClusterRanges:
-    """Read the ranges from the configurations of kube-proxy and kubeadm, the Nodes and the API. Raises
-    ApiError.
-    """
+    """Read the ranges from the configurations of kube-proxy and kubeadm, the Nodes and the API.
+    Raises ApiError."""
     proxy = await client.get(f"{_CONFIG_MAPS}/kube-proxy", KeyValues)
     kubeadm = await client.get(f"{_CONFIG_MAPS}/kubeadm-config", KeyValues)
     if proxy is None:

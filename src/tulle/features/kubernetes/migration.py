@@ -162,7 +162,7 @@ class Migration:
     def _apply(self, may_remove: bool) -> bool:
         """Carry out this node's stage. Returns whether the node still needs flannel. Blocking.
 
-        ``may_remove``: no node is known to use flannel, so the stage ``cleanup`` may remove it.
+        ``may_remove``: it is known that no node uses flannel, so the stage ``cleanup`` may remove it.
         """
         has_pods = self._update_leftovers(may_remove)
         flannel = self._leftovers.get(FLANNEL)

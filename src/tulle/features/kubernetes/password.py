@@ -39,9 +39,8 @@ def password_in(secret: KeyValues) -> str | None:
 
 
 async def read_or_create(client: Client, known: str | None) -> str:
-    """The password of the cluster. An empty Secret gets the ``known`` password, or a new one. Raises
-    ApiError.
-    """
+    """The password of the cluster. An empty Secret gets the ``known`` password, or a new one.
+    Raises ApiError."""
     while True:
         secret = await client.get(f"{client.own('secrets')}/{NAME}", KeyValues)
         if secret is None:

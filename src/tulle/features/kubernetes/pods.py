@@ -62,9 +62,8 @@ def sandboxes_of(core: Core) -> Mapping[int, Sandbox]:
 
 
 def restore_names(core: Core) -> None:
-    """After a restart, restore the pod names that were too long for their veths' aliases, from the stored
-    attachments.
-    """
+    """After a restart, restore the pod names that were too long for their veths' aliases, from
+    the stored attachments."""
     containers = core.containers
     for endpoint in containers.endpoints:
         record = containers.attachments.get(endpoint.container.id, endpoint.network)

@@ -8,7 +8,7 @@ previous daemon stay as they are.
 A pod's address reaches the API server only after the pod has started. So nodes gossip the addresses of their
 *starting pods*, and policies admit such a pod from its first packet.
 
-``Pods`` lets a new pod wait until ``knows_pod`` is true, and connects it inside ``protecting``.
+``pods.py`` lets a new pod wait until ``knows_pod`` is true, and connects it inside ``protecting``.
 """
 
 import asyncio
@@ -292,7 +292,7 @@ class Policies:
     def _note_released_addresses(self) -> None:
         """Remember which pods have released addresses, and schedule the deletion of their conntrack entries.
 
-        Only other nodes' pods are scheduled. ``Pods`` deletes the entries of a local address when the next
+        Only other nodes' pods are scheduled. ``pods.py`` deletes the entries of a local address when the next
         pod gets it.
         """
         released, assigned = self._compiler.take_address_changes()

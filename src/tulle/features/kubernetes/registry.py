@@ -77,9 +77,8 @@ def flannel_entry(peer: PeerName) -> str:
 
 
 def node_address(registry: KeyValues, peer: PeerName) -> IPv4Address | None:
-    """A node's own address on the pod network; None if it has announced none, or if its addresses are being
-    reclaimed.
-    """
+    """A node's own address on the pod network; None if it has announced none, or if its
+    addresses are being reclaimed."""
     if claim_entry(peer) in registry.data:
         return None
     try:
