@@ -1,8 +1,8 @@
 """Resolves external names at the internet gateway, for the containers whose traffic leaves through it.
 
-The DNS servers of a container's own host are usually on its loopback or its LAN, which no gateway routes. So
-they would see every name that the container looks up. Instead, the daemon sends the query to the gateway's
-daemon, which asks its own host's servers. If that fails, the container gets SERVFAIL.
+The DNS servers of a container's own host are usually on its loopback or its LAN, so queries to them would
+bypass the gateway, and reveal every name that the container looks up. Instead, the daemon relays the query by
+RPC to the gateway's daemon, which asks its own host's servers. If that fails, the container gets SERVFAIL.
 """
 
 import asyncio
@@ -38,10 +38,11 @@ from tulle.resources.egress import INTERNET
 log = logging.getLogger(__name__)
 
 MAX_PENDING = 256
-"""Queries of other hosts that a gateway forwards concurrently. Each needs a socket."""
+"""The limit of other hosts' queries that a gateway forwards concurrently. Each needs a socket."""
 RESTART_TIMEOUT, _PAUSE = 4.0, 0.1
-"""Seconds for which a query waits while no gateway has a daemon, and between two checks. That outlasts a
-restart, and ends before glibc repeats the query."""
+"""Seconds for which a query waits while no gateway has a daemon, and between two checks meanwhile. The wait
+outlasts a restart of the daemon, and ends before glibc retries the query.
+"""
 REPORTED_FOR = 600.0
 """Seconds for which ``status`` shows a failed lookup, unless a later one succeeds."""
 _RESOLVED_SERVERS = Path("/run/systemd/resolve/resolv.conf")
@@ -49,7 +50,7 @@ _RESOLVED_SERVERS = Path("/run/systemd/resolve/resolv.conf")
 
 
 class Query(msgspec.Struct, frozen=True):
-    """``tcp``: the client can receive long replies."""
+    """A relayed DNS query. ``tcp``: the client has used TCP, and so can receive long replies."""
 
     message: bytes
     tcp: bool
@@ -59,7 +60,11 @@ SUBJECT = Subject(DNS_SUBJECT, Query, bytes, MAX_SECONDS)
 
 
 class GatewayDns:
-    """Both ends of the relay. On the container's host, it is the ``Upstream.gateway``."""
+    """Both ends of the relay.
+
+    On the container's host, the DNS server calls ``forward``: this object is its ``Upstream.gateway``. On the
+    gateway's host, ``_serve`` handles the RPC.
+    """
 
     def __init__(
         self, core: Core, gateways: EgressGateways, upstream: Upstream, redirects: Redirects
@@ -67,13 +72,18 @@ class GatewayDns:
         self._core, self._gateways, self._upstream, self._redirects = core, gateways, upstream, redirects
         self._endpoints, self._hosts = core.kernel.veths.endpoints, core.runner.node.hosts
         self._resolved = ResolvConfFile(_RESOLVED_SERVERS)
-        self._networks: Collection[str] = ()  # those with an internet gateway, at the last ``update``
+        self._networks: Collection[str] = ()  # the networks with an internet gateway, as of ``update``
         self._error, self._failed_at = "", 0.0  # of the last relayed query
         upstream.gateway, redirects.scope.needs_daemon = self, self._needs_daemon
         core.rpc.serve(SUBJECT, self._serve, asyncio.Semaphore(MAX_PENDING))
 
     def update(self) -> None:
-        """Let containers' queries skip the daemon only while their networks have no internet gateway."""
+        """If the networks with an internet gateway have changed, decide again whose queries may skip the
+        daemon.
+
+        Normally, queries for external names go straight to a container's DNS servers (the *passthrough*).
+        Queries that need the relay must reach the daemon instead.
+        """
         if self._networks != self._gateways.to_internet.keys():
             self._networks, self._error = set(self._gateways.to_internet), ""
             for endpoint in self._endpoints:
@@ -86,7 +96,9 @@ class GatewayDns:
         return [Problem(Code.GATEWAY_DNS_FAILED, facts, "check the daemon and the DNS servers of its hosts")]
 
     def may_apply(self, container: Container) -> bool:
-        """See ``upstream.Gateway``."""
+        """A quick test whether ``forward`` may apply: the container is on a network with an internet gateway,
+        and its user has not chosen its DNS servers.
+        """
         networks = self._gateways.to_internet
         return bool(networks) and any(
             endpoint.network.name in networks and not self._core.dns_views.has_chosen_dns(endpoint)
@@ -94,23 +106,30 @@ class GatewayDns:
         )
 
     def _needs_daemon(self, container: Container, resolvers: Servers) -> bool:
-        """Whether a container's queries would leave from this host if they went straight to its resolvers."""
+        """Whether a container's queries would bypass its gateway if they went straight to its
+        ``resolvers``."""
         if not self.may_apply(container):
             return False
-        # The default route of an attached Docker container is on a bridge, so it uses no gateway.
+        # After `container attach`, a Docker container keeps its default route on Docker's bridge, so it uses
+        # no gateway.
         if all(endpoint.engine == DOCKER for endpoint in self._endpoints.beside(container)):
             return False
+        # ``ALWAYS``, the local resolvers of Docker and tulle, are among the resolvers of every container.
         return resolvers == ALWAYS or any(map(self._is_hosts_server, resolvers - ALWAYS))
 
     async def forward(
         self, client: Endpoint, server: IPv4Address | IPv6Address | None, query: bytes, tcp: bool
     ) -> bytes | None:
-        """See ``upstream.Gateway``."""
+        """The gateway's reply to a query that ``client`` has addressed to ``server`` (None: the host's
+        servers).
+
+        Returns None if the relay does not apply, and the caller should ask that server itself.
+        """
         if server == DOCKER_RESOLVER:
             if self._is_dockers_name(client, query):
                 return None
         elif server is not None and not self._is_hosts_server(server):
-            return None  # the user chose it, and the container's routes apply
+            return None  # the user chose this server, and the container's routes apply to it
         hosts: Sequence[PeerName] | None = None
         try:
             if (hosts := await self._gateway_hosts(client.container)) is None:
@@ -126,8 +145,10 @@ class GatewayDns:
         return answer_to(query, reply) if len(reply) >= HEADER else bare_error(query, dns.rcode.SERVFAIL)
 
     async def _gateway_hosts(self, container: Container) -> Sequence[PeerName] | None:
-        """The usable hosts of the gateway on the container's default route; None without a gateway. Raises
-        UserError and OSError."""
+        """The usable hosts of the internet gateway on the container's default route.
+
+        None if that route has no gateway. Raises UserError and OSError.
+        """
         mac = await netns_lookup.run_inside(container, lambda: mac_towards(INTERNET))
         for endpoint in self._endpoints.beside(container):
             hosts = self._gateways.to_internet.get(endpoint.network.name)
@@ -136,8 +157,10 @@ class GatewayDns:
         return None
 
     async def _ask(self, hosts: Sequence[PeerName], query: Query) -> bytes | None:
-        """The reply of the first host with a daemon; None if this host's servers are to be asked. Raises
-        UserError."""
+        """The reply of the first of these hosts that has a daemon. Raises UserError.
+
+        None if that is this host, which then asks its own servers as usual.
+        """
         if not hosts:
             raise UserError("the check of each of its hosts fails", 503)
         host = await wait_until(lambda: self._with_daemon(hosts), RESTART_TIMEOUT, _PAUSE)
@@ -154,6 +177,7 @@ class GatewayDns:
         return None
 
     def _is_hosts_server(self, server: IPv4Address | IPv6Address) -> bool:
+        """Whether this is one of the host's DNS servers, or the local resolver of Docker or tulle."""
         behind_stub = self._resolved.current().servers if path_exists(_RESOLVED_SERVERS) else ()
         listed = (ip_address(text.partition("%")[0]) for text in (*self._upstream.servers(), *behind_stub))
         return server in ALWAYS or (not server.is_loopback and server in listed)
@@ -187,6 +211,6 @@ class GatewayDns:
 
 
 def _wire(name: str) -> bytes:
-    """The wire form of any name of Docker, even if it is not valid in DNS."""
+    """A name in DNS wire format. It may be any name that Docker accepts, even one that DNS does not."""
     labels = (label[:63] for label in name.lower().encode().split(b"."))
     return b"".join(bytes([len(label)]) + label for label in labels) + b"\0"

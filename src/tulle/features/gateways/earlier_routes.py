@@ -1,13 +1,13 @@
-"""Keeps the egress gateway routes that a previous daemon left in the kernel, until this daemon can replace
-them.
+"""Keeps the egress routes that a previous daemon left in the kernel, until this daemon can replace them.
 
 A route is an entry of an eBPF map, such as 192.0.2.0/24 -> the short id of host h2. A route to this host
 itself is *local*: its packets leave here, and bypass any gateway for a larger subnet.
 
-A new daemon knows no other host yet, and no gateway if its database is damaged. Without a route, packets
-would leave through this host. So each inherited route stays until one of these calls:
+A new daemon knows no other host yet. If its database is damaged, it does not even know the gateways. If it
+removed the routes, their packets would leave through this host. So each inherited route stays until one of
+these calls:
 
-- ``claim``: a configured gateway covers its destination.
+- ``claim``: a configured gateway has the route's destination, and takes the route over.
 - ``remove``: a user runs ``tulle gateway rm`` for its subnet.
 - ``clear``: the other hosts have had the time to send all configured gateways, so the rest is outdated.
 """
@@ -38,7 +38,7 @@ class EarlierRoutes:
         return {to: host for to, host in self._unclaimed.items() if host != self._own_id}
 
     def local(self, attached: Collection[Subnet]) -> list[Destination]:
-        """The destinations of the local routes that are still valid: their subnets are directly connected."""
+        """The destinations of the local routes whose subnets are still directly connected (``attached``)."""
         return [to for to, host in self._unclaimed.items() if host == self._own_id and to.prefix in attached]
 
     def remove(self, subnet: Subnet) -> bool:

@@ -20,10 +20,18 @@ from tulle.resources.egress import contains
 from tulle.text import some_of
 
 PAUSE, PAUSE_FOR_EACH = 2.0, 0.1
-"""Seconds between two checks, plus seconds for each container. Engines change routes without any event."""
+"""The pause between two inspections is ``PAUSE`` seconds, plus ``PAUSE_FOR_EACH`` for each endpoint. Polling
+is needed because engines change routes without any event.
+"""
 
 
 class EgressBypasses:
+    """Asks for each endpoint with a gateway: which of the container's interfaces routes to that subnet?
+
+    If it is another interface, whose network has no gateway for the subnet, the container bypasses the
+    gateway. Interfaces are compared by MAC address.
+    """
+
     def __init__(
         self, endpoints: Endpoints, names: Nameserver | None, host_name: Callable[[PeerName], str]
     ) -> None:
@@ -85,8 +93,9 @@ class EgressBypasses:
 
 
 async def _macs_towards(endpoint: Endpoint, gateways: Sequence[Gateway]) -> list[str]:
-    """The MAC address of the container's interface that routes to each gateway's subnet; an empty list if the
-    container has not started, or has exited.
+    """For each gateway, the MAC address of the interface by which the container routes to its subnet.
+
+    An entry is "" if there is no route. The list is empty if the container has not started, or has exited.
     """
     if not gateways or not endpoint.container.reference:
         return []

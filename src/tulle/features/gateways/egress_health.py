@@ -29,7 +29,7 @@ from tulle.resources.gateway_reports import GatewayReports
 PING_TIMEOUT = 1.0
 """Seconds for the reply to a ping."""
 RESULT_THRESHOLD = 3
-"""Consecutive equal results that change the report. A failover ends the connections through this host."""
+"""Consecutive equal results that change the report. A needless failover would break open connections."""
 
 _KIND, _KEY = "daemon", "gateway-routes"
 _Ranks = dict[str, RouteRank]
@@ -37,8 +37,12 @@ BEST_ROUTES = RecordKind(_KIND, json_of(_Ranks), key=_KEY)
 
 
 class EgressHealth:
-    """``obstacle``: why this host cannot be a gateway at all, or "". ``keep`` queues a record for the state
-    file. ``is_after_reboot``: this is the first daemon since the machine has booted."""
+    """Runs the checks on this host, and publishes their results in ``reports``.
+
+    ``obstacle``: why this host cannot be a gateway at all, or "". It replaces the result of every check.
+    ``keep`` queues a record for the state file. ``is_after_reboot``: this is the first daemon since the
+    machine has booted.
+    """
 
     def __init__(
         self,
@@ -97,6 +101,7 @@ class EgressHealth:
 
 
 async def _ping(gateways: Sequence[Gateway]) -> dict[Gateway, str]:
+    """Ping all check addresses concurrently. Returns what is wrong with each gateway; "" for a reply."""
     if not gateways:
         return {}
     with ExitStack() as opened:

@@ -23,9 +23,11 @@ RESUME_DELAY = 5.0
 class Health(IntEnum):
     """The state of a gateway's host, best first.
 
-    ``SILENT``: its route is intact, but no neighbour answers ARP. They may only be switched off, and nothing
-    can leak, so it is the last resort. A host whose ``CHECK_FAILS`` is never used: it would send the packets
-    for a lost VPN to its default route.
+    ``SILENT``: the host's route is intact, but no neighbour answers ARP. The neighbours may only be switched
+    off, and no packet can take a wrong route, so such a host is the last resort.
+
+    ``CHECK_FAILS``: such a host is never used. If it has lost a VPN, for example, it would send the packets
+    for that VPN to its default route.
     """
 
     WORKS = 0
@@ -38,8 +40,9 @@ class Health(IntEnum):
 class _State(msgspec.Struct):
     """The choice for one gateway.
 
-    ``ready_at``: from when each host may replace the ``active`` one. It is missing for a host that was never
-    reachable, which need not wait, and infinite while a host is unreachable again.
+    ``ready_at``: the time from which each host may replace the ``active`` host. A host that was never
+    reachable has no entry, and need not wait when it appears. The time is infinite while a host is lost, and
+    becomes ``FAILBACK_DELAY`` from its return.
     """
 
     active: PeerName | None = None
@@ -47,21 +50,26 @@ class _State(msgspec.Struct):
 
 
 class Failover:
-    """A gateway that a user changes starts anew, without any delay."""
+    """Remembers the choice for each gateway. A changed setting is a new gateway, so no delay
+    applies to it."""
 
     def __init__(self) -> None:
         self._states: dict[Gateway, _State] = {}
 
     def resume(self, gateway: Gateway, active: PeerName, now: float) -> None:
-        """Continue with the choice of a previous daemon, whose reasons may not have arrived here yet."""
+        """Continue with the active host of a previous daemon.
+
+        Other hosts must wait ``RESUME_DELAY``, because the reports of their failed checks may not be here
+        yet.
+        """
         ready_at = dict.fromkeys(map(PeerName, gateway.hosts), now + RESUME_DELAY)
         self._states[gateway] = _State(active, ready_at)
 
     def choose(self, gateway: Gateway, hosts: Mapping[PeerName, Health], now: float) -> PeerName | None:
-        """The active host among these, which are in order of preference. Call this after each change.
+        """The active host among ``hosts``, which are in order of preference. Call this after each change.
 
-        While all are unreachable, the last active host stays. None if there was none, or if the check of each
-        reachable host fails.
+        While all hosts are unreachable, the last active host stays; None if there was none. The result is
+        also None if the checks of all reachable hosts fail.
         """
         state = self._states.setdefault(gateway, _State())
         for host, health in hosts.items():

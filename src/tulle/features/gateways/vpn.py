@@ -1,8 +1,10 @@
 """Adds and removes VPN clients: ``tulle client``.
 
-A VPN client is a cluster setting. It is signed by the host that added it, which also holds its address in
-IPAM. It loses access and is removed when that host is no longer a member. ``vpn_presence`` configures its
-WireGuard peer on its VPN endpoints, which the API calls its ``gateways``, and this module also *servers*.
+A VPN client is a cluster setting. The host that adds the client signs the setting, and allocates the client's
+address in IPAM. When that host is no longer a member, the client loses access and is removed.
+
+A client connects to one of its VPN endpoints. The API calls these hosts ``gateways``, and this module also
+*servers*. ``vpn_servers`` chooses them, and ``vpn_presence`` configures WireGuard on them.
 """
 
 import asyncio
@@ -37,12 +39,12 @@ log = logging.getLogger(__name__)
 MAX_CLIENTS = 1024
 MIN_IPV6_MTU = 1280
 _MAX_SHOWN = 5
-"""Clients with a line of their own in the status."""
+"""The limit of clients whose problem gets a line of its own in the status."""
 ADDRESS_WAIT = 10.0
 """Timeout in seconds for the allocation of a client's address."""
 DELETION_DELAY = 60.0
-"""Seconds until the clients of a former member, which are revoked immediately, are deleted. Statements about
-members arrive in any order, so a host can briefly seem not to be a member.
+"""Seconds until the clients of a former member are deleted; they lose access immediately. Deletion waits
+because membership statements arrive in any order, so a host can briefly seem not to be a member.
 """
 _NEEDS_ENCRYPTION = (
     "VPN clients need an encrypted cluster, as only that knows its members: encrypt it with `tulle"
@@ -51,9 +53,9 @@ _NEEDS_ENCRYPTION = (
 
 
 class NewClient(msgspec.Struct, frozen=True):
-    """What the configuration of a new client says, for the HTTP API. ``mtu``: the containers' MTU.
+    """The values for a new client's WireGuard configuration, for the HTTP API.
 
-    ``address6`` and ``subnet6`` are "" if the client cannot have IPv6.
+    ``mtu``: the containers' MTU. ``address6`` and ``subnet6`` are "" if the client cannot have IPv6.
     """
 
     address: str
@@ -79,6 +81,9 @@ class ClientReport(msgspec.Struct, frozen=True):
 
 
 class VpnClients:
+    """Manages the cluster's list of VPN clients, and the addresses of the clients that this
+    host has added."""
+
     def __init__(
         self,
         runner: NodeRunner,
@@ -97,15 +102,16 @@ class VpnClients:
         self._addresses = addresses
         self._networks = networks
         self._mtu = mtu  # the shared network's
-        self._changing = asyncio.Lock()  # held by ``add``, whose address has no client yet
+        self._changing = asyncio.Lock()
+        """Held by ``add``, so that ``reconcile`` does not release an address before its client exists."""
         self._claimed: set[str] = set()  # the holders that ``_claim`` has handled
         self._non_member_since: dict[bytes, float] = {}
-        """Since when the host with each key has not been a member."""
+        """By host key: since when that host has not been a member."""
 
     async def add(self, name: str, key: bytes, network: str = "", through: Sequence[str] = ()) -> NewClient:
-        """Add the client with this public key. ``through``: see ``VpnServers.choose``.
+        """Add the client with this public key. Raises UserError and StorageError.
 
-        Raises UserError and StorageError.
+        ``through``: its VPN endpoints, as HOST or HOST=ADDRESS; by default, this host and one other.
         """
         check_client_name(name)
         members, names = self._node.members, self._node.names
@@ -164,7 +170,10 @@ class VpnClients:
             raise UserError("this host has no address to give now; `tulle status` says why", 503) from None
 
     async def remove(self, name: str) -> dict[str, str]:
-        """Revoke a client. Returns the gateways that still admit it. Raises UserError and StorageError."""
+        """Revoke a client. Raises UserError and StorageError.
+
+        Returns the VPN endpoints that may still admit the client, each with the reason.
+        """
         found = [existing for existing in self._node.settings.of_kind(Client) if existing.name == name]
         if not found:
             raise UserError(f"there is no client {name[:70]}; `tulle client ls` lists all", 404)
@@ -174,8 +183,9 @@ class VpnClients:
         return await self._servers.unconfirmed(found)
 
     def all(self) -> list[Client]:
-        """The VPN clients that members have added. None has the key of a host, whose tunnel it would
-        replace.
+        """The valid VPN clients: those that a current member has added, with an address in their network.
+
+        A client with the WireGuard key of a host is ignored, because it would replace that host's tunnel.
         """
         members, clients = self._node.members, self._node.settings.of_kind(Client)
         if members is None or not clients or members.own.public not in members.view.present:
@@ -195,6 +205,7 @@ class VpnClients:
         return whole is None or client.interface.network.subnet_of(whole)
 
     def network_of(self, client: Client) -> Network | None:
+        """The client's network; None if that was removed or is unknown here."""
         if not client.network:
             return SHARED
         return self._node.networks.live.get(client.network) if self._node.networks is not None else None
@@ -212,7 +223,8 @@ class VpnClients:
                 self._node.settings.remove(client)
             elif client.added_by == members.own.public:
                 self._claim(client)
-        if not self._node.settings.staged:  # a removal that cannot be written is undone
+        # Release addresses only once the settings are on disk: a removal that cannot be written is undone.
+        if not self._node.settings.staged:
             self._release_unused()
 
     def _claim(self, client: Client) -> None:
@@ -252,7 +264,10 @@ class VpnClients:
         )
 
     def _problem(self, client: Client, same_named: int) -> str:
-        """Why a client has no access, or not as its user expects, and the remedy."""
+        """Why a client has no access, or not as its user expects, with the remedy; "" if all is well.
+
+        ``same_named``: the number of other clients with its name.
+        """
         members, again = self._node.members, _add_again(client)
         if members is None or self.network_of(client) is None:
             return f"its network was removed; create it again, or run `tulle client rm {client.name}`"

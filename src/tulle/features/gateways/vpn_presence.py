@@ -1,9 +1,10 @@
-"""Admits VPN clients on their VPN endpoints (gateways), and routes to them from every host.
+"""Admits VPN clients on their VPN endpoints, and routes to the clients from every host.
 
-A VPN endpoint configures a WireGuard peer and registers a DNS name for each of its clients. A client has one
-address, whichever endpoint it uses. The endpoint that receives its packets gossips that
-(``gateway_reports``), and every host writes it to its eBPF map. The eBPF programs also learn it from the
-client's packets, which needs no daemon.
+A VPN endpoint, also called a gateway, configures a WireGuard peer and registers a DNS name for each of its
+clients (``admit``). A client has several VPN endpoints to choose from, but only one address, so all hosts
+must know which one it uses. The VPN endpoint that receives the client's packets gossips a report
+(``gateway_reports``), and every host writes that VPN endpoint to its eBPF map (``route_to``). The eBPF
+programs also learn the VPN endpoint from the client's packets, which works without a daemon.
 
 A client's ``holder`` is the ID under which its address, its DNS name and the reports about it are kept.
 """
@@ -73,7 +74,9 @@ class VpnPresence:
         }
 
     def _tunnel(self, client: Client, network: Network) -> Tunnel:
-        """The firewall must block the networks that overlap the client's: this host reaches them too."""
+        """A client's tunnel. It lists the other networks that overlap the client's subnet, which the firewall
+        must block: this host has routes to them too.
+        """
         subnet, networks = client.interface.network, self._node.networks
         isolated = networks.live.values() if networks is not None else ()
         others = {
@@ -97,10 +100,11 @@ class VpnPresence:
                 names.add(client.holder, of_container(name, names.domain), client.interface.ip, now())
 
     def _report_activity(self, client: Client, peer: Peer) -> _Activity:
-        """Gossip that a client is here if its received bytes have grown, or that it is not connected after
-        ``SILENCE``. Returns the state for the next comparison.
+        """Gossip whether a client is connected here, and return its state for the next comparison.
 
-        Each handshake is reported again, as the client may meanwhile have used an endpoint without a daemon.
+        A client is connected when its count of received bytes grows, and disconnected after ``SILENCE``. Each
+        new handshake is reported again, because the client may meanwhile have used another VPN endpoint,
+        which could not report that if its daemon was down.
         """
         mono, me, reported = now().mono, self._hosts.me, self._reports.about(client.holder)
         if self._activity is None:
@@ -130,9 +134,11 @@ class VpnPresence:
         self._applied = reports
 
     def _gateway(self, client: Client, report: Report | None, before: ShortId) -> ShortId:
-        """The short id of a client's VPN endpoint: the reported one, else ``before``, else its first one.
+        """The short id of the VPN endpoint to which a client's packets go.
 
-        ``before`` is in the eBPF map now, and may be from the previous daemon."""
+        That is the host in the ``report``. Without a usable report, it is ``before``: the entry that the eBPF
+        map has now, perhaps from the previous daemon. Without either, it is the client's first VPN endpoint.
+        """
         if report is not None and report.host in client.hosts:
             found = self._hosts.id_of(PeerName(report.host))
         else:
