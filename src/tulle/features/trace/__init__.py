@@ -1,7 +1,9 @@
 """``tulle trace``: finds out where the packets between two containers or hosts stop.
 
-``tracer`` chooses the kind of trace for the two ``ends``. ``path_tester`` (and ``external_tracer``, for
-external clients and gateways) calls their hosts by RPC, where ``probes``, ``hops`` and ``external_probes``
-respond. A trace sends packets from inside containers, but stores and changes nothing. The pure package
-``trace`` draws the conclusions.
+On the host where the command runs, ``ends`` and ``search`` find the start and the end, and ``tracer`` chooses
+the kind of trace for them. ``path_tester`` then collects facts from the hosts involved, by RPC.
+``external_tracer`` does that for external clients and gateways. On those hosts, ``probes``, ``hops`` and
+``external_probes`` respond. The pure package ``tulle.trace`` draws the conclusions.
+
+A trace sends packets from inside containers, but stores and changes nothing.
 """

@@ -1,7 +1,7 @@
 """Resolves what a user has written for the start and the end of a trace, with the help of ``search``.
 
-The result for each is ``AtContainer``, ``AtHost`` or ``NotFound``. A function returns a ``Trace`` instead if
-the search alone explains why no packet would arrive.
+The result for each is ``AtContainer``, ``AtHost`` or ``NotFound``. Some methods may return a finished
+``Trace`` instead, if the search alone explains why no packet would arrive.
 """
 
 import asyncio
@@ -23,11 +23,14 @@ from tulle.trace.path import End
 
 
 class Located(msgspec.Struct, frozen=True):
-    """What matches ``text``. A container has a location for each address, and a name may have replicas."""
+    """The containers or the host that match ``text``.
+
+    There may be several ``locations``: a container has one for each address, and a name may have replicas.
+    """
 
     text: str
     locations: Sequence[Location]
-    nearest_name: str = ""  # the user's ``nearest.NAME``, of which ``text`` is the result
+    nearest_name: str = ""  # the ``nearest.NAME`` that the user wrote, if it was resolved to ``text``
 
     @property
     def first(self) -> Location:
@@ -49,8 +52,8 @@ class NotFound(msgspec.Struct, frozen=True):
     """No running container and no host matches ``text``. It may be outside the cluster."""
 
     text: str
-    why: Found
-    added_name: str = ""  # the user's name from ``dns add``, of which ``text`` is the address
+    why: Found  # the search result, with what the hosts know about the reason
+    added_name: str = ""  # the name from ``dns add`` that the user wrote, if it was resolved to ``text``
 
     @property
     def locations(self) -> Sequence[Location]:
@@ -61,6 +64,8 @@ type Resolved = AtContainer | AtHost | NotFound
 
 
 class Ends:
+    """Resolves the ends in three steps: ``find``, ``follow_names`` and ``widen_to_common_network``."""
+
     def __init__(self, rpc: TraceRpc, search: Search) -> None:
         self._rpc, self._search = rpc, search
 
@@ -77,8 +82,9 @@ class Ends:
         return start, await self._follow_added_name(await self._follow_nearest(start, in_project))
 
     async def _prefer_own_project(self, start: Resolved, end: Resolved) -> Resolved | Trace:
-        """The containers with the end's name in the start's Compose project, which DNS prefers too, or else
-        ``end``. Returns a trace if they are all stopped.
+        """Prefer the containers with the end's name in the start's own Compose project, as DNS does.
+
+        Returns ``end`` if there are none, and a trace if they are all stopped.
         """
         own = [] if is_ip(end.text) else self._search.recorded.in_own_project(start.locations, end.text)
         if isinstance(own, Trace):
@@ -90,7 +96,7 @@ class Ends:
         return _located(end.text, confirmed) if confirmed else end
 
     async def _follow_added_name(self, end: Resolved) -> Resolved:
-        """What has the address of a name from ``dns add``."""
+        """If ``end`` is a name from ``dns add``, resolve its address instead."""
         if not isinstance(end, NotFound) or not (record := self._search.added_name(end.text)):
             return end
         holder = await self.find(str(record.ip))
@@ -99,7 +105,7 @@ class Ends:
         return holder
 
     async def _follow_nearest(self, start: Resolved, end: Resolved) -> Resolved:
-        """The replica that the start gets for ``nearest.NAME``."""
+        """If ``end`` is ``nearest.NAME``, resolve it to the replica that DNS gives to the start."""
         if isinstance(start, Located) and isinstance(end, NotFound) and without_nearest(end.text):
             replica = await self.find(await self._nearest(start.first, end.text))
             if isinstance(replica, Located):
@@ -107,7 +113,10 @@ class Ends:
         return end
 
     async def _nearest(self, start: Location, name: str) -> str:
-        """An address that the start gets for ``nearest.NAME``; else NAME, whose trace shows why not."""
+        """An address that the start gets for ``name``, which is ``nearest.NAME``.
+
+        If it gets none, this returns the plain NAME, because a trace to that shows the reason.
+        """
         plain = without_nearest(name)
         if start.is_host:
             return self._search.nearest_replica(plain, start.peer) or plain
@@ -117,8 +126,10 @@ class Ends:
         return min(addresses, key=lambda address: (address == start.address, address), default=plain)
 
     async def widen_to_common_network(self, start: Located, end: Located) -> tuple[Located, Located] | Trace:
-        """If the first matches share no network, try the start's other networks, and then other containers
-        with the end's name. Returns a trace if the start cannot see that name.
+        """If the matches so far share no network, search for further matches that do.
+
+        This first adds the start's other networks, and then the containers with the end's name on all hosts.
+        Returns a trace if that name exists only on networks where the start cannot resolve it.
         """
         if share_network(start.locations, end.locations) or isinstance(start, AtHost):
             return start, end
@@ -129,15 +140,16 @@ class Ends:
             )
         if not dns_name(end.first, end.text):
             return start, end
-        # The hosts that replied first may have the containers of another project.
-        same_named, all_ends = await asyncio.gather(
+        # ``find`` took the first reply, which may have been about another project's containers.
+        all_starts, all_ends = await asyncio.gather(
             search.everywhere(start.text), search.everywhere(end.text)
         )
         if share_network(start.locations, all_ends):
             return start, msgspec.structs.replace(end, locations=all_ends)
-        # The short name is only an alias on another network, or is for a start with the same name.
+        # The start cannot resolve a short name that is only an alias on another network. Nor can it if the
+        # end is on the network of another container with the start's name, as in a second project.
         is_alias = end.first.name != end.text and bool(end.first.network)
-        if "." not in end.text and (is_alias or share_network(same_named, end.locations)):
+        if "." not in end.text and (is_alias or share_network(all_starts, end.locations)):
             return not_on_network(start.first, end.text, end.first)
         return start, end
 
@@ -147,13 +159,13 @@ def _located(text: str, locations: Sequence[Location]) -> AtContainer | AtHost:
 
 
 def best_pair(starts: Sequence[Location], ends: Sequence[Location]) -> tuple[Location, Location]:
-    """The first addresses of both that are on the same network, or else the first ones."""
+    """The first pair of a start and an end on the same network; without one, the first of each."""
     pairs = [(location, other) for location in starts for other in ends]
     return next((pair for pair in pairs if pair[0].network == pair[1].network), pairs[0])
 
 
 def dns_name(location: Location, text: str) -> str:
-    """What a user has written, if it is a DNS name of this container."""
+    """``text``, if it is a DNS name of the container at this location; otherwise ""."""
     return text if not location.is_host and begins_name(location.names, text) else ""
 
 

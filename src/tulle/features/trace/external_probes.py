@@ -1,6 +1,7 @@
-"""Reports what this host knows about ingress and egress paths, for traces started on any host.
+"""Responds to the RPCs of a trace about traffic that enters or leaves the container networks on this host.
 
-Packets are only sent to containers.
+``external_tracer`` sends them, from the host where the trace was started. Probe packets go only to
+containers, directly or through this host's published ports.
 """
 
 import asyncio
@@ -38,7 +39,7 @@ _PROBE_TIMEOUT = 1.0
 
 
 class ExternalProbes:
-    """Serves the RPC subjects ``trace-entrance``, ``trace-reach``, ``trace-exit`` and ``trace-egress``."""
+    """Serves the RPC subjects ``INGRESS``, ``REACH``, ``EXIT`` and ``EGRESS`` of ``requests``."""
 
     def __init__(
         self,
@@ -68,7 +69,10 @@ class ExternalProbes:
     async def _dropped(
         self, *traffic: Traffic, since: Counts | None = None, version: int = 4
     ) -> list[Dropped]:
-        """What firewalls have dropped lately. ``since``: the counters before a probe, to see its loss."""
+        """The packets of these kinds that firewalls have dropped lately.
+
+        ``since``: the counters from before a probe, so that the loss of that probe is noticed too.
+        """
         firewall, counts = self._kernel.firewall, await self._read_counters()
         seen = losses_between(since, counts) if since else []
         return [
@@ -77,10 +81,11 @@ class ExternalProbes:
         ]
 
     async def ingress(self, request: tuple[str, str, int]) -> IngressState:
-        """Whether a client with this address could use a published port on this host.
+        """Whether an external client could use a published port on this host.
 
-        Finds a local address at which the port is open for that client, connects to it from this host, and
-        reports what firewalls have dropped. The first step that fails is the ``problem``.
+        ``request`` has the client's address, the protocol and the port number. This finds a local address at
+        which the port is open for that client, connects to it from this host, and reports what firewalls have
+        dropped. The first step that fails is the result's ``problem``.
         """
         client, protocol, number = request
         source = await asyncio.to_thread(_source_for, client)
@@ -153,9 +158,9 @@ class ExternalProbes:
         if chosen is None:
             return None
         inside = await source.interface(InterfaceQuery(address=query.address, other=query.other))
-        if inside.route and not inside.gateway:  # it is on that subnet itself
+        if inside.route and not inside.gateway:  # the container is directly on that subnet
             return None
-        if inside.gateway != str(DEFAULT_RESOLVER):  # its next hop is not its host, so no gateway applies
+        if inside.gateway != str(DEFAULT_RESOLVER):  # its next hop is not its host: it bypasses the gateway
             return EgressChoice(
                 bypass=f"it is routed to {inside.gateway}" if inside.route else "it has no route"
             )
@@ -172,7 +177,8 @@ def _source_for(client: str) -> IPv4Address | IPv6Address | None:
         if unused.connect_ex((str(address), packets.DISCARD)):
             return None
         source = ip_address(unused.getsockname()[0])
-    return None if source in (DEFAULT_RESOLVER, RESOLVER_6) else source  # a route to the bridge
+    # These two source addresses mean that the route goes to tulle's bridge, and not to an external client.
+    return None if source in (DEFAULT_RESOLVER, RESOLVER_6) else source
 
 
 def _is_external(address: IPv4Address | IPv6Address) -> bool:

@@ -1,6 +1,8 @@
 """Tells ``tulle trace`` how this host sends frames to another host, or why it cannot.
 
-Frames take a direct connection, a direct path, or a route through other hosts (``via``).
+Frames take the link to that host, a direct path from NAT traversal, or a route through other hosts (``via``).
+The result is a ``Hop``, which is read from this host's status report. ``here`` and ``there`` are the names of
+the two hosts.
 """
 
 import asyncio
@@ -29,7 +31,7 @@ from tulle.trace.facts import Hop, PortAnswer
 NOT_MEMBERS = ("revoked", "excluded")
 """The states of hosts that are no longer members."""
 SECONDS = 1.0
-"""Seconds for a response from another host, and to see which firewall rules drop packets."""
+"""How long to wait for the reply to a probe, and to watch which firewall rules drop packets."""
 
 
 class Hops:
@@ -43,14 +45,14 @@ class Hops:
         rpc.serve(requests.DROPS, self.drops)
 
     async def hop(self, peer_id: str) -> Hop:
-        """The next hop from here to this host, or why there is none.
+        """The next hop from here to the host with this peer ID, or why there is none.
 
-        In this order: its connection, a direct path, or a route through another host.
+        The first that works applies: the link, a direct path, or a route through another host.
         """
         peer, report = _parsed(peer_id), await self._report()
         router, names = report.router, nicknames(report)
         here, there = router.nick_name, names.get(peer) or peer
-        # The first entry of a host is its connection, and later ones are failed dials to its other addresses.
+        # Reversed, so that a host's first entry wins: later entries are failed dials to its other addresses.
         links = {connection.peer: connection for connection in router.connections[::-1] if connection.peer}
         link = links.get(peer)
         if link is not None and link.state == "established":
@@ -76,14 +78,18 @@ class Hops:
         hop = msgspec.structs.replace(hop, via=names.get(via) or via, via_peer=via)
         if direct_path is not None and direct_path.sealed:  # encrypted from end to end
             hop = msgspec.structs.replace(hop, transport=direct_path.attrs.name or "sleeve", end_to_end=True)
-        # A partial mesh connects on demand. A dial that has not failed may be due to this trace's packets.
+        # In a partial mesh, a relay is normal: idle peers get a link only when there is traffic. So advise
+        # only after a failure. A dial that is merely under way may have been caused by this trace's packets.
         has_failed = direct_path is not None or is_pending or (link is not None and link.failure)
-        if router.idle_peers and not has_failed:  # idle peers get a connection only when there is traffic
+        if router.idle_peers and not has_failed:
             return msgspec.structs.replace(hop, on_demand=True)
         return msgspec.structs.replace(hop, advice=advice)
 
     async def host(self, peer_id: str) -> Hop:
-        """Why a neighbour does not respond to RPCs. For any other host, the result states no problem."""
+        """Why the host with this peer ID does not respond to RPCs, although it has a link to this host.
+
+        Without such a link, the result has no ``problem``.
+        """
         peer, report = _parsed(peer_id), await self._report()
         there = nicknames(report).get(peer) or peer
         if not _is_connected(report, peer):
@@ -91,15 +97,16 @@ class Hops:
         return await self._unreachable(report, peer, there, "")
 
     async def drops(self, _: None) -> list[str]:
-        """The chains of other processes on this host that may drop packets now."""
+        """The firewall chains of other software on this host that may be dropping packets now."""
         return await run_in_new_thread(lambda: find_drops(SECONDS))
 
     async def _unreachable(
         self, report: Report, peer: str, there: str, reason: str, rejected: bool = False
     ) -> Hop:
-        """Why a host does not take part, and what to do.
+        """Find out why a host is unreachable, if necessary by probing its address, and what to do.
 
-        ``reason``: what its connection says. ``rejected``: one of the two daemons does not accept the other.
+        ``reason``: the error of the connection to it, or "". ``rejected``: one of the two daemons does not
+        accept the other.
         """
         here, states = report.router.nick_name, {member.name: member.state for member in report.members}
         host = self._hosts[parse_name(peer)]
@@ -120,7 +127,7 @@ class Hops:
             advice = _how_to_start(report, host)
         else:
             pinged, state = await _ping_and_connect(address)
-            # A connected daemon runs, so a closed port at its address must be a NAT router's.
+            # If the host is connected, its daemon runs. A closed port must then belong to a NAT router.
             is_behind_nat = _is_connected(report, peer) and state == "closed"
             if state == "open" or is_behind_nat:
                 problem = f"the daemon of {there} accepts connections, but does not take part in the cluster"
@@ -164,7 +171,7 @@ def _how_to_start(report: Report, host: Host) -> str:
 
 
 async def _ping_and_connect(address: Address) -> tuple[bool, PortAnswer]:
-    """Whether a host answers ping, and its daemon's port."""
+    """Whether a host answers ping, and how its daemon's TCP port responds."""
     ip, port = ip_address(address[0]), address[1]
     return await asyncio.gather(
         run_in_new_thread(lambda: packets.ping_host(ip, SECONDS)),

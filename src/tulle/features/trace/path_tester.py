@@ -1,13 +1,13 @@
 """Tests the path between two known ends. ``tulle.trace.diagnosis`` draws the conclusions.
 
-1. ``diagnose`` concurrently collects the hops between the two hosts (``_between``), and tests the ends.
-2. ``_test`` asks the hosts of both ends for their interfaces and policies.
-3. ``_send`` sends packets from inside the start, and looks up the name. If that explains nothing, it sends
-   again while both hosts capture.
+1. ``diagnose`` concurrently collects the hops between the two hosts (``_between``), and runs ``_test``.
+2. ``_test`` asks the hosts of both ends for their interfaces and policies, and runs ``_send``.
+3. ``_send`` sends packets from inside the start, and looks up the end's name. If the result is not clear yet,
+   it sends again while both hosts capture packets.
 
 Each step returns a copy of the ``TracedPath`` with more facts. ``there`` is a request about the path from
 start to end, and ``back`` about the reverse. ``peer`` and ``_me`` are peer IDs; ``host`` is the name that
-users see. ``try_call`` returns a response or None, and the error.
+users see. ``try_call`` returns a pair: the response or None, and the error or None.
 """
 
 import asyncio
@@ -34,31 +34,33 @@ from tulle.trace.path import Silence, TracedPath
 SENDING, WATCHING = 1.8, 1.2
 """Seconds to wait for a reply to packets, and to capture further packets if there was none."""
 FOLLOW_UP_TIMEOUT = 2.0
-"""Seconds for further tests after the first reply, and for the path to the host that sends."""
+"""Seconds added to an RPC's timeout, for further tests after the first reply and for the RPC's
+own transit."""
 LOOKUP_TIMEOUT = SENDING + FOLLOW_UP_TIMEOUT
 MAX_HOPS = 8
 MAX_SAME_NAMED = 4
-"""Other containers with the name of the end that are tested, too."""
+"""The limit of other containers with the end's name that are tested too."""
 
 
 class PathTester:
-    """``report`` is this host's current report."""
+    """Tests paths for one trace. ``report`` is this host's current status report."""
 
     def __init__(self, rpc: TraceRpc, external: ExternalTracer, report: Report) -> None:
         self._rpc, self._external, self._report, self._me = rpc, external, report, report.router.name
 
     async def diagnose(self, path: TracedPath) -> Trace:
         """Collect the facts about a path of which only the ends are known, and diagnose it."""
-        location, other = path.start.location, path.end.location
+        start, end = path.start.location, path.end.location
         path, (hops, drops), join = await asyncio.gather(
-            self._test(path), self._between(location, other), self._connect_command(path)
+            self._test(path), self._between(start, end), self._connect_command(path)
         )
         path = replace(path, hops=hops, drops=drops, join=join, mesh_port=self._report.router.port)
-        is_unexposed_host = location.is_host and not (location.address or location.is_silent)
-        if is_unexposed_host and not other.is_host:
-            # It reaches containers like an external client, and on isolated networks only its own containers.
-            is_isolated = bool(other.network)
-            is_possible = not is_isolated or other.peer == location.peer
+        is_unexposed_host = start.is_host and not (start.address or start.is_silent)
+        if is_unexposed_host and not end.is_host:
+            # A host without an address on the network reaches containers like an external client. On isolated
+            # networks, it reaches only its own containers.
+            is_isolated = bool(end.network)
+            is_possible = not is_isolated or end.peer == start.peer
             tested = await self._external.from_host(path) if is_possible else None
             if is_isolated and not (tested and _shows_anything(tested)):
                 return isolated(path)
@@ -105,7 +107,10 @@ class PathTester:
     async def _verdict(
         self, path: TracedPath, direction: Literal["Ingress", "Egress"]
     ) -> PolicyVerdict | None:
-        """What the network policies of a pod at one end do. Its own node can always reach a pod."""
+        """What Kubernetes' network policies decide for the start's egress, or for the end's ingress.
+
+        None if that end is not a pod, or if the start is the pod's own node, which can always reach it.
+        """
         start, end = path.start.location, path.end.location
         pod = start if direction == "Egress" else end
         if not pod.is_pod or (start.is_host and path.on_one_host):
@@ -121,7 +126,7 @@ class PathTester:
         return (await self._rpc.try_call(pod.peer, requests.POLICY, query))[0]
 
     async def _why_silent(self, location: Location, error: UserError | None) -> Silence | None:
-        """Why the host of an end did not respond, after this error; None without an error."""
+        """Why the host of an end did not respond to an RPC, which failed with ``error``; None if it did."""
         if error is None:
             return None
         if error.kind is Kind.SILENT:
@@ -131,7 +136,7 @@ class PathTester:
         return Silence(str(error).replace(location.peer, location.host))
 
     async def _send(self, path: TracedPath) -> TracedPath:
-        """Send packets from the start, or from the end if only its host can be asked."""
+        """Send packets from the start. If only the end's host has responded, send them from the end."""
         start, end = path.start, path.end
         if not path.on_one_network or (start.interface is None and end.interface is None):
             return path
@@ -140,7 +145,7 @@ class PathTester:
                 address=end.location.address, other=start.location.address, version=path.version
             )
             return replace(path, replies=await self._replies(end.location, back), returned=True)
-        # ``ipv6``: an IPv4 trace tests IPv6 too, if both ends have it.
+        # An IPv4 trace tests IPv6 too, if both ends have it.
         ipv6 = path.version == 4 and start.interface.ipv6 and end.interface is not None and end.interface.ipv6
         there = SendRequest(
             address=start.location.address,
@@ -169,19 +174,20 @@ class PathTester:
         )
 
     async def _watch(self, location: Location, other: Location, version: Literal[4, 6]) -> Sightings | None:
-        """Where the host of one end sees further packets."""
+        """Let the host of ``location`` capture, and return where it has seen packets to and
+        from ``other``."""
         watch = WatchRequest(address=location.address, other=other.address, seconds=WATCHING, version=version)
         seen, _ = await self._rpc.try_call(location.peer, requests.WATCH, watch, WATCHING + QUERY_TIMEOUT)
         return seen
 
     async def _replies(self, location: Location, request: SendRequest, after: float = 0.0) -> Replies | None:
-        """The replies to packets from this end."""
+        """Let ``location`` send packets, ``after`` so many seconds. None if its host does not respond."""
         await asyncio.sleep(after)
         timeout = request.seconds + FOLLOW_UP_TIMEOUT
         return (await self._rpc.try_call(location.peer, requests.SEND, request, timeout))[0]
 
     async def _dns_answer(self, path: TracedPath) -> DnsAnswer | None:
-        """What the start finds in DNS; without a name of the end, only whether DNS works."""
+        """Let the start look up the end's name. Without one, its own name tests whether DNS works."""
         start, end = path.start.location, path.end.location
         name = next(filter(None, [path.wanted_name, *end.names, *start.names]), "")
         if not name or start.is_host:
@@ -200,7 +206,11 @@ class PathTester:
         return {other: answer for other, answer in zip(others, replies, strict=True) if answer is not None}
 
     async def _between(self, start: Location, end: Location) -> tuple[Sequence[Hop], dict[str, list[str]]]:
-        """The path from host to host, and if it is not direct, the chains on both that may drop packets."""
+        """The hops between the two hosts, and the firewall chains that may drop packets, by host name.
+
+        The chains are collected only if a hop has a problem, or needs a relay for another reason than
+        idleness.
+        """
         hops = await self.hops(start, end)
         if not any(hop.problem or (hop.via and not hop.on_demand) for hop in hops):
             return hops, {}
@@ -210,7 +220,11 @@ class PathTester:
         return hops, {host: chains for host, chains in zip(peers, found, strict=True) if chains}
 
     async def hops(self, start: Location, end: Location) -> Sequence[Hop]:
-        """The path from host to host, as far as they respond; if the first host does not, the path to it."""
+        """The hops from the start's host to the end's host, by asking each host on the path for its next hop.
+
+        The list ends at a host that does not respond. If even the start's host does not, the result is the
+        hop from here to that host, provided that it shows a problem or that the end is here.
+        """
         hops: list[Hop] = []
         at = start.peer if start.peer != end.peer else ""
         while at and len(hops) < MAX_HOPS:
@@ -226,4 +240,5 @@ class PathTester:
 
 
 def _shows_anything(path: TracedPath) -> bool:
+    """Whether the probes have had any result: a reply, a drop by a firewall, or a refusal at the end."""
     return bool(path.replies and (path.replies.any or path.replies.dropped or path.end.refusal))

@@ -1,7 +1,8 @@
-"""Reports what only this host knows about its containers, for traces started on any host.
+"""Responds to the RPCs of a trace about this host's containers: inspects them, and sends packets from them.
 
-Every response is about one address of this host. Probes are only sent to other containers, and from a pod to
-its node and to the API server. DNS queries go to the container's resolver and to the host's upstream servers.
+Each request specifies an ``address`` on this host, whose container is the ``Source`` of the probes. Probes
+are only sent to other containers, and from a pod to its node and to the API server. DNS queries go to the
+container's resolver and to the host's upstream servers.
 """
 
 import asyncio
@@ -28,9 +29,9 @@ from tulle.node.node import Node
 from tulle.trace.facts import DnsAnswer, Interface, PortAnswer, Replies, Sightings
 
 MAX_CONCURRENT = 8
-"""Requests to handle concurrently, as most need threads."""
+"""The limit of requests that are handled concurrently, because most need threads."""
 PING_TIMEOUT = 1.0
-"""Seconds in which a ping is answered, if the other end answers TCP."""
+"""Seconds to wait for the reply to a ping, once the other end is known to be reachable."""
 UPSTREAM_SECONDS = 1.0
 """Seconds in which this host's upstream DNS servers must answer."""
 
@@ -110,7 +111,7 @@ class Probes:
             source.run(watch), run_in_new_thread(watch), source.run(drops), run_in_new_thread(drops)
         )
         path = self._kernel.path.names
-        places = {path.vxlan: "tunnel", path.tap: "tunnel", source.host_side: "port"}
+        places = {path.vxlan: "tunnel", path.tap: "tunnel", source.host_side: "port"}  # by interface name
         if source.is_host:  # then ``inside`` has the packets of all the host's interfaces
             inside, container_drops = {packet for packet in inside if packet.interface in places}, []
         seen = {(packet.source, places[packet.interface]) for packet in on_host if packet.interface in places}
@@ -125,9 +126,10 @@ class Probes:
 
 
 async def _ping_and_try_port(source: Source, request: SendRequest, mtu: int) -> Replies:
-    """The two probes overlap, because a container may answer only one of them."""
+    """Ping the other end and try its port, concurrently, because a container may answer only one probe."""
     pinging = asyncio.ensure_future(_ping(source, request, mtu))
-    # Without a port, try TCP to the discard port if the ping has no quick reply: it may only be ignored.
+    # Without a port, a quick reply to the ping is enough. Otherwise try TCP to the discard port too, because
+    # the container may just ignore pings.
     if request.port is None:
         await asyncio.wait([pinging], timeout=request.seconds / 4)
     is_enough = request.port is None and pinging.done() and pinging.result().answered

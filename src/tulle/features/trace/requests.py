@@ -1,7 +1,8 @@
-"""The trace's RPC subjects, and the bodies of those about one address of the responding host.
+"""The RPC subjects of a trace, and their request bodies.
 
-``address`` is that address, and ``other`` the other end of the path. Both are IPv4, even if the trace tests
-IPv6 (``version``). New fields need a default, because hosts may run different versions.
+In each body, ``address`` belongs to a container of the responding host, or to that host itself. ``other`` is
+the other end of the path. Both are IPv4, even if the trace tests IPv6 (``version``). New fields need a
+default, because hosts may run different versions.
 """
 
 from ipaddress import IPv4Address
@@ -71,7 +72,7 @@ class WatchRequest(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class ReachRequest(msgspec.Struct, frozen=True, kw_only=True):
-    """Send packets from a process on the host to ``address``."""
+    """Send packets from a process on the responding host to ``address``, which may be on any host."""
 
     address: str
     port: PortNumber | None = None
@@ -80,7 +81,7 @@ class ReachRequest(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class ExitQuery(msgspec.Struct, frozen=True, kw_only=True):
-    """The egress gateway for packets to the external address ``other``."""
+    """Ask for the egress gateway of packets to the external address ``other``."""
 
     address: str
     other: str
@@ -98,8 +99,8 @@ HOP, HOST = Subject("trace-hop", str, Hop), Subject("trace-host", str, Hop)  # a
 DROPS = Subject("trace-drops", NoneType, list[str])
 # Only Kubernetes nodes serve these.
 POLICY = Subject("trace-policy", PolicyQuery, PolicyVerdict)
-HOST_NETWORK = Subject("trace-host-network", str, str)
-_ApiServer = tuple[str, int, bool] | None
+HOST_NETWORK = Subject("trace-host-network", str, str)  # from a pod with ``hostNetwork`` to its node
+_ApiServer = tuple[str, int, bool] | None  # the node's own API server: address, port, whether it is blocked
 SERVICE = Subject[None, _ApiServer]("trace-service", NoneType, cast(Any, _ApiServer))
 
 

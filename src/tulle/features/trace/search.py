@@ -4,7 +4,7 @@ It asks this host first, then the hosts that DNS points to, then all hosts, by R
 respond, it reads the gossiped records of containers.
 
 A ``Location`` is one address of a container on its host. ``denials`` are the responses of the hosts that have
-no such container. An *end* is the source or destination of a trace, as the user wrote it.
+no such container, by peer ID. An *end* is the source or destination of a trace, as the user wrote it.
 """
 
 import asyncio
@@ -46,14 +46,17 @@ _DIAGNOSIS_TIMEOUT = 2.0
 
 
 def ip_version(*ends: str) -> Literal[4, 6]:
-    """6 if the user has written an end as a container's IPv6 address."""
+    """The IP version to trace: 6 if the user has written an end as a container's IPv6 address, else 4."""
     written = (parse_ip_address(split_port(text.partition("/")[0])[0]) for text in ends)
     return 6 if any(address is not None and address in PREFIX for address in written) else 4
 
 
 def parse_end(text: str) -> tuple[str, int | None]:
-    """Normalize an end, and split off its port: "db:5432" is ("db", 5432), "10.32.0.5/12" is ("10.32.0.5",
-    None). A container's IPv6 address becomes its IPv4 address. Raises UserError."""
+    """Normalize an end, and split off its port. Raises UserError.
+
+    "db:5432" becomes ("db", 5432), and "10.32.0.5/12" becomes ("10.32.0.5", None). A container's IPv6 address
+    becomes its IPv4 address.
+    """
     if netns_lookup.is_reference(text):
         return parse_container(text).id, None
     before_slash = text.partition("/")[0]  # an address with its prefix length, or the namespace of a pod
@@ -61,14 +64,14 @@ def parse_end(text: str) -> tuple[str, int | None]:
     if port is not None and not port.isdecimal():
         return text, None  # such as weave:expose
     address = parse_ip_address(host)
-    if address is None and is_ip(host) and ":" not in host:  # with colons, it may be the name of a host
+    if address is None and is_ip(host) and ":" not in host:  # with colons, it may be a peer ID
         address = parse_ip(host)
     ipv4 = without_prefix(address) if isinstance(address, IPv6Address) else None
     return str(ipv4 or address or host), None if port is None else parse_port(port)
 
 
 class Search:
-    """``report`` is this host's current report."""
+    """Searches the cluster for one trace. ``report`` is this host's current status report."""
 
     def __init__(self, rpc: TraceRpc, report: Report) -> None:
         self._rpc = rpc
@@ -99,20 +102,26 @@ class Search:
             return found
         if silent := [location for location in self.recorded.running(text) if location.peer not in denials]:
             return Found(locations=silent)
-        if (owner := _from_ipam(report, text)) is not None and owner.peer not in denials:  # it is silent
+        if (
+            owner := _from_ipam(report, text)
+        ) is not None and owner.peer not in denials:  # it did not respond
             return Found(locations=[owner])
         all_are_full = everybody == denials.keys() and all(found.full for found in denials.values())
         return msgspec.structs.replace(max(denials.values(), key=_most_specific), full=all_are_full)
 
     def _with_network(self, location: Location) -> Location:
-        """A location from DNS as the records have it, which also know its network."""
+        """Replace a location from DNS by the same location from the container records, which
+        has its network."""
         return next(
             (at for at in self.recorded.running(location.address) if at.peer == location.peer), location
         )
 
     def is_external(self, text: str) -> bool:
-        """Whether this is an address that no container can have. A client may have an address in an isolated
-        network's subnet too, but that is assumed only if no unreachable host could have such a container.
+        """Whether ``text`` is the address of an external client, and not of a container.
+
+        The caller has found no container with it. An address in an isolated network's subnet may be either,
+        so it is taken as external only if all hosts are connected: an unreachable host could have such a
+        container.
         """
         address, report = parse_ip_address(text), self._report
         if address is None or (report.ipam is not None and address in ip_network(report.ipam.range)):
@@ -122,7 +131,7 @@ class Search:
     async def confirmed(self, recorded: Sequence[Location]) -> list[Location]:
         """These locations as their hosts describe them now, or as recorded if a host does not respond.
 
-        Those on connected hosts come first.
+        Locations on connected hosts come first, and at most ``_MAX_CONFIRMED`` are checked.
         """
 
         async def confirm(location: Location) -> list[Location]:
@@ -135,7 +144,8 @@ class Search:
         return [location for found in await asyncio.gather(*map(confirm, nearest)) for location in found]
 
     async def _host_location(self, host: Location) -> Found:
-        """Prefer the address that ``daemon expose`` has given the host."""
+        """The location of a host, with its address on a container network if ``daemon expose``
+        gave it one."""
         denials: dict[str, Found] = {}
         if found := await self._first_match({host.peer}, EXPOSED_HOST, denials):
             return found
@@ -148,7 +158,10 @@ class Search:
         return [location for found, _ in replies if found is not None for location in found.locations]
 
     async def with_other_networks(self, locations: Sequence[Location]) -> list[Location]:
-        """These locations, then their containers' locations on other networks, which an alias may miss."""
+        """These locations, followed by their containers' locations on other networks.
+
+        A search by a network alias finds a container only on the networks where it has that alias.
+        """
         containers = sorted({(location.peer, location.container) for location in locations})
         asked = (self._rpc.try_call(peer, FIND, container) for peer, container in containers)
         replies = [found for found, _ in await asyncio.gather(*asked) if found is not None]
@@ -160,7 +173,10 @@ class Search:
     async def _first_match(
         self, peers: Collection[str], text: str, denials: dict[str, Found]
     ) -> Found | None:
-        """The first response that has such a container. Earlier responses are added to ``denials``."""
+        """Ask these hosts concurrently, and return the first response that has a matching container, or None.
+
+        The negative responses that arrive before it are added to ``denials``.
+        """
 
         async def ask(peer: str) -> tuple[str, Found | None]:
             return peer, (await self._rpc.try_call(peer, FIND, text))[0]
@@ -223,9 +239,7 @@ class Search:
 
 
 def _most_specific(found: Found) -> tuple[bool, bool, bool]:
-    """Orders the responses of hosts without such a container: a host that is waiting for it is most
-    informative.
-    """
+    """A sort key for negative responses: the more a host knows about the reason, the higher it ranks."""
     return bool(found.problem and found.waiting), bool(found.problem), bool(found.waiting)
 
 
@@ -267,7 +281,7 @@ def _host(hosts: Hosts, report: Report, text: str) -> Location | None:
 
 
 def _from_ipam(report: Report, text: str) -> Location | None:
-    """A container with this address on the host to whose range it belongs, as far as one can guess."""
+    """Guess the location of a container from its address: on the host that owns that part of the range."""
     address = parse_ip_address(text)
     if report.ipam is None or not isinstance(address, IPv4Address):
         return None
@@ -279,7 +293,7 @@ def _from_ipam(report: Report, text: str) -> Location | None:
 
 
 def _only_host_hop(report: Report) -> Hop:
-    """Hosts that were launched without a peer each form a cluster of their own."""
+    """The advice for a host that is alone: hosts launched without a peer each form their own cluster."""
     here = report.router.nick_name
     if report.kubernetes:
         advice = f"if there are other nodes, see {DAEMON_PODS}"

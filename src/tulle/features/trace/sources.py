@@ -29,7 +29,7 @@ from tulle.trace.facts import Interface
 
 
 class Source(ABC):
-    """The holder of one of this host's addresses on a container network."""
+    """The container, or the host itself, that has the address from a request and sends the probes."""
 
     ranges: Sequence[IPv4Network]
     """The subnets that it is attached to."""
@@ -97,6 +97,7 @@ class ContainerSource(Source):
         )
 
     def _describe(self, query: InterfaceQuery) -> Interface:
+        """Inspect the container's interface from inside its network namespace. Blocking."""
         endpoint = self.endpoint
         with Rtnl() as host:
             link = find_link(host, endpoint.veth)
@@ -108,7 +109,7 @@ class ContainerSource(Source):
         return structs.replace(found, renamed_from=endpoint.interface if renamed else "")
 
     def _missing_rule(self, query: InterfaceQuery) -> str:
-        """The rule that would allow the other end; "" if the kernel does so."""
+        """The allow rule that the other end would need to connect; "" if it is allowed already."""
         allowed, other = self._policy.permits_at(self.endpoint), ipv4(query.other)
         transport = UDP if query.udp else TCP
         protocol = PING if query.port is None else transport
@@ -148,12 +149,13 @@ class Sources:
         raise UserError(f"nothing here has the address {address} any more", 404)
 
     async def is_node_address(self, address: IPv4Address) -> bool:
-        """Whether this Kubernetes node has the address. Its pods reach all of them."""
+        """Whether this host is a Kubernetes node and has the address. Pods reach all addresses
+        of their node."""
         return self._kernel.firewall.config.has_pods and address in await asyncio.to_thread(all_addresses)
 
 
 def _dns_server_of(endpoint: Endpoint) -> str:
-    """The first server in the container's resolv.conf, which can be anything; "" if it is not known."""
+    """The first IPv4 server in the container's resolv.conf, which need not be tulle; "" if it is unknown."""
     namespace = netns_lookup.parse_reference(endpoint.container.reference)
     file = resolv_conf.NETNS_DIRECTORY / namespace.name / "resolv.conf"
     if namespace.match("/proc/*/ns/net"):

@@ -75,6 +75,7 @@ class Tracer:
         """Trace from one container, address or host to another one. Raises UserError."""
         version = ip_version(start, end)
         (start, _), (end, written_port), report = parse_end(start), parse_end(end), await self._report()
+        # A pod with ``hostNetwork`` is traced as its node. For any other end, the entry is "".
         nodes = {text: await self._host_network_node(report, text) for text in (start, end)}
         if start != end and (nodes[start] or start) == (nodes[end] or end):
             raise UserError(f"{start} and {end} share the network of one node, where no policy applies")
@@ -93,7 +94,10 @@ class Tracer:
 
 
 class _Run:
-    """One trace. ``report`` is this host's report at its beginning."""
+    """One trace. ``report`` is this host's status report from when the trace began.
+
+    ``trace`` tries the special kinds of trace in turn, and each returns None if it does not fit the ends.
+    """
 
     def __init__(
         self,
@@ -152,7 +156,7 @@ class _Run:
         """The trace to an external destination or from an external client; None for other ends."""
         search = self._search
         match start, end:
-            case AtContainer() as source, NotFound(added_name=name) if name:
+            case AtContainer() as source, NotFound(added_name=name) if name:  # a name from `dns add`
                 return await self._look_up(source.first, name)
             case AtContainer() as source, _ if trace := await self._to_api_server(source.first, end.text):
                 return trace
@@ -162,9 +166,8 @@ class _Run:
                 steps = await self._egress_steps(source.locations, text)
                 return Trace(reached=False, steps=steps, start=source.first) if steps else None
             case NotFound(text), AtContainer() as server if search.is_external(text):
-                return (
-                    None if search.recorded.stopped(text) else await self._from_external_client(text, server)
-                )
+                if not search.recorded.stopped(text):  # otherwise it is the address of a stopped container
+                    return await self._from_external_client(text, server)
         return None
 
     async def _within_cluster(self, start: Located, end: Located) -> Trace:
@@ -190,10 +193,12 @@ class _Run:
         return await self._external.from_client(self._report, address, server.locations, port, udp)
 
     async def _to_api_server(self, start: Location, text: str) -> Trace | None:
-        """The trace from a pod to the API server's ClusterIP, if the pod's own node is a backend; else None.
+        """The trace from a pod to the API server's ClusterIP, if the pod's own node runs an API server; else
+        None.
 
-        Only a connection to the ClusterIP shows that it works: firewalld accepts it because of the DNAT. But
-        a blocked backend is tested directly, because other backends would hide it.
+        Normally the probe connects to the ClusterIP, because firewalld accepts that connection for its DNAT,
+        and might reject a direct one. But if the local API server is known to be blocked, it is probed
+        directly: through the ClusterIP, other API servers could respond and hide the problem.
         """
         if not start.is_pod or (text, self._packets.port) != api_service() or self._packets.udp:
             return None
@@ -228,7 +233,11 @@ class _Run:
         )
 
     async def _egress_steps(self, starts: Sequence[Location], address: str) -> list[Step]:
-        """The steps from a container to an external address; none without a gateway or dropped packets."""
+        """The steps from a container to an external address, through its egress gateway.
+
+        Without a gateway, the steps show only what the firewall of the container's host has dropped, if
+        anything.
+        """
         paths: list[list[Step]] = []
         for start in starts if is_ip(address) else ():
             if not start.is_host and (found := await self._external.exit(self._report, start, address)):
@@ -237,16 +246,14 @@ class _Run:
                 paths.append(
                     [*through_gateway(start, address, found, hops), *await self._external.egress(gateway)]
                 )
-        if (
-            not paths
-            and not starts[0].is_host
-            and (not address or _is_outside_address(self._report, address))
-        ):
+        if paths:
+            return max(paths, key=len)  # of the container's networks, the one with most to report
+        if not starts[0].is_host and (not address or _is_outside_address(self._report, address)):
             return await self._external.egress(starts[0])
-        return max(paths, key=len, default=[])  # of the container's networks, the one with most to report
+        return []
 
     async def _look_up(self, start: Location, name: str) -> Trace:
-        """Look up a name that is outside the cluster, and the gateway for it."""
+        """Let the start look up a name outside the cluster, and trace its egress to the resulting address."""
         if start.is_host:
             raise UserError(f"{name} is outside the cluster; name a container that should find it")
         query = NameQuery(address=start.address, name=f"{name.rstrip('.')}.")
