@@ -22,11 +22,14 @@ def own_labels(container: ContainerInfo) -> dict[str, str]:
 
 
 def labelled_at(container: ContainerInfo, address: str, port: int = 0) -> Labelled:
-    """A container's labels with the address for Traefik. ``port``: for services without a port label."""
+    """A container's labels, with the ``address`` at which Traefik connects to it.
+
+    ``port``: the default for Traefik services without a port label; 0 for none.
+    """
     labels = container.labels
     service = "-".join(filter(None, (labels.service, labels.project)))
     own, known = own_labels(container), container.all_labels
-    others = known and {key: value for key, value in known.items() if key not in own}
+    others = known and {key: value for key, value in known.items() if key not in own}  # for constraints
     return Labelled(service or container.shown, address, own, labels.project, port, others)
 
 
@@ -53,7 +56,11 @@ def ignored_labels(container: ContainerInfo) -> Unapplied | None:
 
 
 def blocked_port(labelled: Labelled, rules: Rules | NoPolicy, matches: Callable[[Rule], bool]) -> int | None:
-    """A server port that no rule opens. ``matches``: whether a rule is for Traefik."""
+    """A port to which Traefik connects, but which the container's allow rules do not open; None if all are
+    open.
+
+    ``matches`` returns whether a rule applies to Traefik as the client.
+    """
     if rules is ALLOW_ALL:
         return None
     for protocol, port in _server_ports(labelled):

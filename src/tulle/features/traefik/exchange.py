@@ -1,11 +1,12 @@
 """Keeps a copy of each other host's offer, without polling.
 
-When a host's offer changes, it sends a request to the hosts that need to know, and they request its offer in
-turn. All hosts need to know the Traefiks, and only hosts with a Traefik need backends. So a cluster without
-a Traefik, or without changes, sends nothing.
+A host's *offer* lists its Traefik containers (``proxies``), each as its addresses by network, and the
+containers that Traefik may route to (``backends``). All hosts need to know the Traefiks, but only hosts with
+a Traefik need the backends.
 
-A host's *offer* lists its Traefiks (``proxies``), each as its addresses by network, and the containers that
-they may route to (``backends``).
+There is one RPC, whose response is the other host's offer. Its request can also say that the sender's own
+offer has changed. So when the offer of h1 changes, h1 sends such a request to each host that needs to know,
+and that host then requests the offer of h1. A cluster without a Traefik, or without changes, sends nothing.
 """
 
 from collections.abc import Callable
@@ -28,7 +29,11 @@ TOLERATED_FAILURES = 3
 
 
 class _Version(NamedTuple):
-    """``uid`` identifies a run of the other host's daemon. The other fields count changes of our offer."""
+    """What another host has been told. If this changes, that host must be told about our offer again.
+
+    ``uid`` identifies a run of its daemon, so that it is told again after a restart. ``proxies`` and
+    ``backends`` count the changes of our offer; ``backends`` is 0 for a host that needs none.
+    """
 
     uid: int
     proxies: int
@@ -46,11 +51,14 @@ class _PeerState:
 
 
 class Exchange:
+    """Publishes this host's offer, and fetches the others. ``offers_changed`` is called after
+    each response."""
+
     def __init__(self, runner: NodeRunner, rpc: Rpc, offers_changed: Callable[[], None]) -> None:
         self._runner, self._node, self._rpc = runner, runner.node, rpc
         self._offers_changed = offers_changed
         self.own: Offer | None = None
-        """None until this host's containers are known."""
+        """This host's offer; None until its containers are known."""
         self.offers: dict[PeerName, Offer] = {}  # the last offer of each other host, unless it was empty
         self._proxy_changes = self._backend_changes = 0
         self._states: dict[PeerName, _PeerState] = {}
@@ -88,7 +96,7 @@ class Exchange:
 
     def _is_due(self, peer: PeerName, state: _PeerState) -> bool:
         """Whether a request to this host is needed: to fetch its changed offer, or to announce ours."""
-        # A reconnected host has a new state, which ends the requests of the old one.
+        # After a reconnection, the host has a new ``_PeerState``, and requests for the old state must stop.
         if self.own is None or self._states.get(peer) is not state or not self._node.hosts.is_connected(peer):
             return False
         # We have a Traefik, the host may have one, or it has an earlier offer of ours.
@@ -113,7 +121,10 @@ class Exchange:
         state.check, state.failures = None, 0
 
     async def _request(self, peer: PeerName, state: _PeerState) -> None:
-        """One request at a time for each host, so that an old offer never replaces a newer one."""
+        """Send requests to a host until none is due.
+
+        They never overlap, so that an old offer cannot replace a newer one.
+        """
         while self.own is not None and self._is_due(peer, state):
             version, was_stale = self._version_for(peer), state.is_stale
             networks = tuple({network for proxy in self.own.proxies for network in proxy})

@@ -1,5 +1,8 @@
-"""Decides from one container's labels and networks whether it is a backend in the configuration files that
-tulle writes for Traefik, and why not.
+"""Decides whether a container is a backend in the configuration files that tulle writes for Traefik.
+
+``desired_backend`` decides that from the container's labels and networks. ``why_unserved`` explains for
+``status`` why Traefik does not serve a container. ``own`` are the ``traefik.*`` labels that the container
+itself has, without those of its image.
 """
 
 from collections.abc import Callable, Iterator, Sequence
@@ -28,7 +31,7 @@ from tulle.text import some_of
 NETWORK = "traefik.docker.network"
 
 Resolve = Callable[[Network, str], set[int]]
-"""The addresses of a name in an allow rule: see ``Senders.addresses``."""
+"""Returns the addresses that a name in an allow rule stands for on a network (``Senders.addresses``)."""
 
 
 def docker_name(network: Network) -> str:
@@ -50,8 +53,9 @@ def desired_backend(container: ContainerInfo, endpoints: Sequence[Endpoint]) -> 
     own = own_labels(container)
     if container.labels.one_off or container.state is RunState.STOPPED or not is_enabled(own):
         return None
-    # A sidecar shares the network namespace of another container, its owner.
-    if container.network_of and not container.ready:  # the DNS records have only its owner's readiness
+    # Unready backends are normally dropped later, by their DNS records. But a sidecar, which shares another
+    # container's network namespace, must be dropped here: the records have only that container's readiness.
+    if container.network_of and not container.ready:
         return None
     addresses = addresses_of(_selected(container, endpoints) or endpoints)
     if not addresses or sum(map(len, [*own, *own.values()])) > MAX_LABELS_LENGTH:
@@ -121,6 +125,7 @@ def _paths(endpoints: Sequence[Endpoint], proxies: Sequence[Addresses]) -> Itera
 def _blocked_by_policy(
     container: ContainerInfo, endpoint: Endpoint, proxy_address: str, rules_at: RulesAt, resolve: Resolve
 ) -> Unapplied | None:
+    """The warning if the endpoint's allow rules block the Traefik at ``proxy_address``; else None."""
     sender = parse_ip_address(proxy_address)
     if not isinstance(sender, IPv4Address) or sender == endpoint.addresses[0].ip:
         return None  # Traefik is stopped, or these are its own labels

@@ -1,12 +1,16 @@
-"""Reconciles the directories that Traefik containers mount with the containers of all hosts.
+"""Writes the configuration files in the directories that Traefik containers mount, from the labels of the
+containers on all hosts.
 
-The mount is the only setting: a container that has it is a Traefik, and gets the backends on its networks
-that match its constraints.
-A host's ``Offer`` lists its Traefiks (``proxies``) and its backends, the containers with Traefik labels.
+The mount is the only setting: tulle takes any container that mounts such a directory for a Traefik. That
+Traefik gets the *backends*, the containers with Traefik labels, that share a network with it and match its
+*constraints*, which are Traefik's expressions for selecting containers by label.
+
+1. ``_publish`` computes this host's ``Offer``, which lists its Traefiks (``proxies``) and its backends. The
+   offer is kept in ``_exchange.own``, which is None until this host's containers are known.
+2. The ``Exchange`` fetches the other hosts' offers.
+3. ``_write`` turns all offers into the files.
+
 ``Addresses`` maps the ID of each network of a container to its address there.
-
-``_publish`` computes this host's offer, ``_exchange.own``, which is None until its containers are known.
-The ``Exchange`` fetches the other hosts' offers, and ``_write`` turns all offers into the files.
 """
 
 import asyncio
@@ -38,12 +42,16 @@ from tulle.resources.traefik_constraints import check, is_label, selects
 from tulle.resources.unapplied import RECREATE, Unapplied, label_of
 
 REPAIR_INTERVAL = 60.0
+"""Seconds between checks that the files still have the right content."""
 STARTUP_INTERVAL = 1.0
 """Seconds between checks while this host's containers or the other hosts' names are incomplete."""
 
 
 class _Encoded(NamedTuple):
-    """A directory's configuration, what it was built from, and the routers in which replicas differ."""
+    """A directory's configuration file, with the ``inputs`` that it was built from.
+
+    ``conflicts``: the Traefik routers for which replicas have different labels.
+    """
 
     data: bytes
     inputs: object
@@ -66,7 +74,8 @@ class FileProvider:
         """The constraints of each directory's Traefiks. A backend must match all of them."""
         self._encoded: dict[Path, _Encoded] = {}
         self._withheld: dict[str, str] = {}
-        """The last result of ``why_withheld`` for each Traefik without the label, by its ID."""
+        """By container ID: the last result of ``why_withheld`` for each Traefik without tulle's
+        constraints label."""
 
     async def load(self) -> None:
         self._exchange.offers = await asyncio.to_thread(self._files.read_offers)
@@ -103,15 +112,16 @@ class FileProvider:
         return not self._directories or await self._file_check.catch_up()
 
     def proxies(self) -> list[Addresses]:
+        """The addresses of each known Traefik, on any host."""
         return [proxy for offer in self._offers().values() for proxy in offer.proxies]
 
     def endpoints_of(self, container: ContainerInfo) -> list[Endpoint]:
-        """Its own endpoints, or the endpoints of the container whose network namespace it uses."""
+        """A container's endpoints, or those of the container whose network namespace it shares."""
         return self._inventory.endpoints_of(self._inventory.network_owner(container) or container)
 
     @property
     def conflicts(self) -> set[str]:
-        """The routers in which replicas differ."""
+        """The Traefik routers for which replicas have different labels."""
         return {router for encoded in self._encoded.values() for router in encoded.conflicts}
 
     def unapplied(self) -> Iterator[Unapplied]:
@@ -156,6 +166,7 @@ class FileProvider:
         return bool(own_labels(container) or self._mounted(container) or container.constraints)
 
     def _mounted(self, container: ContainerInfo) -> list[Path]:
+        """The directories for Traefik that this container mounts. It is a Traefik if there are any."""
         return list(filter(self._files.is_for_traefik, map(Path, container.bind_mounts)))
 
     def _containers(self) -> list[ContainerInfo]:
@@ -174,7 +185,7 @@ class FileProvider:
                 self._constraints.setdefault(directory, set()).update(set(container.constraints))
             if backend := desired_backend(container, self.endpoints_of(container)):
                 backends.append(backend)
-        # Also for the first offer, because the previous daemon's files may be obsolete.
+        # The first offer always causes a write, because the previous daemon's files may be obsolete.
         if directories or self._directories or self._exchange.own is None:
             self._file_check.request()
         self._directories = directories
@@ -182,7 +193,11 @@ class FileProvider:
         return None
 
     def _proxy(self, container: ContainerInfo) -> Addresses:
-        """A Traefik's addresses. A stopped one keeps its networks, so that it starts with current routes."""
+        """A Traefik's addresses.
+
+        A stopped Traefik still lists its networks, with "" as the address. So its file stays up to date, and
+        it finds current routes when it starts.
+        """
         addresses = addresses_of(self.endpoints_of(container))
         if container.state is RunState.RUNNING:
             return addresses
@@ -211,10 +226,13 @@ class FileProvider:
         return STARTUP_INTERVAL if names.is_learning else REPAIR_INTERVAL
 
     async def _withheld_directories(self) -> set[Path]:
-        """The directories that get no file, because a Traefik may have constraints that tulle does not apply.
+        """The directories that get no file, because their Traefik might serve containers that it should
+        exclude.
 
-        Only a running Traefik shows that. Until one does, an existing file is kept up to date, so that a
-        restart finds its routes, but none is created.
+        A Traefik without tulle's constraints label may have constraints in its static configuration file,
+        which tulle does not apply. That file can be read only while Traefik runs (``why_withheld``). Until
+        then, an existing file from tulle is kept up to date, so that a restart finds its routes, but none is
+        created.
         """
         traefiks = [container for container in self._containers() if self._mounted(container)]
         unlabelled = [
@@ -232,6 +250,7 @@ class FileProvider:
         self._withheld = {each.id: known[each.id] for each in unlabelled if each.id in known}
         refused = set[Path]()
         for each in traefiks:
+            # A reason refuses its directories, "" allows them, and None means that it is not known yet.
             why = self._withheld.get(each.id) if each in unlabelled else ""
             if why is not None:
                 (refused if why else allowed).update(self._mounted(each))
@@ -269,6 +288,7 @@ class FileProvider:
 
 
 def _reachable(backends: tuple[Backend, ...], networks: Set[str]) -> Iterator[Labelled]:
+    """The backends on any of these networks, each with its address there."""
     for backend in backends:
         if common := [address for network, address in backend.addresses.items() if network in networks]:
             yield structs.replace(backend.labelled, address=common[0])

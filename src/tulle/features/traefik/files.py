@@ -1,5 +1,7 @@
 """Writes the dynamic configuration into the directories that Traefik containers mount, and keeps a copy of
-the other hosts' backends. Blocking. Writing raises OSError.
+the other hosts' backends on disk.
+
+All file access here blocks, and writing raises OSError.
 """
 
 import errno
@@ -22,15 +24,19 @@ log = logging.getLogger(__name__)
 
 CONFIGURATION = "tulle.yml"
 OFFERS = "traefik.json"
-"""Other hosts' backends (*offers*), which keep serving if this daemon starts while their daemons are down."""
+"""The other hosts' lists of backends (*offers*). With this copy, their backends keep serving even if this
+daemon restarts while their daemons are down.
+"""
 _DIRECTORY = re.compile(r"traefik(-[\w.-]+)?")
 _HEADER = b"# tulle generates this file from container labels, and overwrites changes.\n"
 
 
 def encode(configuration: Options) -> bytes:
-    """The content of the configuration file: JSON, which is valid YAML. Traefik runs the file as a Go
-    template (``CreateConfiguration`` in Traefik 3.5's pkg/provider/file), whose actions begin with ``{{``.
-    JSON has that only inside strings, where it can be escaped.
+    """The content of the configuration file: JSON, which is valid YAML.
+
+    Traefik runs the file as a Go template (``CreateConfiguration`` in Traefik 3.5's pkg/provider/file), so a
+    ``{{`` in a label would begin a template action. JSON has ``{{`` only inside strings, where it can be
+    escaped.
     """
     text = msgspec.json.format(msgspec.json.encode(configuration))
     return _HEADER + text.replace(b"{{", rb"\u007b\u007b") + b"\n"
@@ -49,13 +55,14 @@ class Files:
         return path_exists(directory / CONFIGURATION)
 
     def write(self, configurations: Mapping[Path, bytes], offers: Mapping[PeerName, Offer]) -> None:
-        """Write the configuration of each directory, and delete all others.
+        """Write the configuration file of each of these directories, and delete the files of all others.
 
-        The directories stay, because a container would keep the deleted one mounted.
+        The directories themselves stay, because a container would keep a deleted directory mounted.
         """
         for directory, data in configurations.items():
             directory.mkdir(exist_ok=True)
-            # Traefik may run as any user, so all may read the file if the state directory keeps others out.
+            # Traefik may run as any user, so the file should be world-readable. It can contain passwords, so
+            # that is safe only if the state directory keeps this host's other users out.
             is_shielded = not self._state_dir.stat().st_mode & (stat.S_IXGRP | stat.S_IXOTH)
             _update(directory / CONFIGURATION, data, 0o644 if is_shielded else 0o600)
         for file in self._state_dir.glob(f"traefik*/{CONFIGURATION}"):
@@ -82,9 +89,9 @@ class Files:
 
 
 def _update(file: Path, data: bytes, mode: int) -> None:
-    """Write a file unless it has this content already, and without fsync.
+    """Write a file unless it has this content already, because each write makes Traefik reload.
 
-    Each write makes Traefik reload. Failover must not wait for the disk.
+    There is no fsync, because a failover must not wait for the disk.
     """
     is_ours = path_exists(file) and file.lstat().st_mode == stat.S_IFREG | mode
     current = file.read_bytes() if is_ours else b""
@@ -96,6 +103,6 @@ def _update(file: Path, data: bytes, mode: int) -> None:
     except OSError as error:
         if error.errno not in (errno.ENOSPC, errno.EDQUOT) or len(data) > len(current):
             raise
-        # Failover only removes servers, so on a full disk it fits into the blocks that the file has.
+        # The disk is full, so overwrite the file in place. A failover only removes servers, so it fits.
         with open(os.open(file, os.O_WRONLY | os.O_NOFOLLOW), "wb") as opened:
             opened.write(padded)

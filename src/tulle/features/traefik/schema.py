@@ -9,21 +9,25 @@ Addresses = dict[str, str]
 
 
 class Backend(msgspec.Struct, frozen=True):
-    """A container with labels. A Traefik uses the first of its ``addresses`` on a network that both have."""
+    """A container with Traefik labels. A Traefik connects to the first of ``addresses`` on a
+    common network."""
 
     labelled: Labelled
     addresses: Addresses
 
 
 class Offer(msgspec.Struct, frozen=True):
-    """The containers of one host: ``proxies`` are its Traefiks. A stopped Traefik has empty addresses."""
+    """One host's Traefiks (``proxies``) and backends. A stopped Traefik has "" as each network's address."""
 
     proxies: tuple[Addresses, ...] = ()
     backends: tuple[Backend, ...] = ()
 
 
 class OfferRequest(msgspec.Struct, frozen=True):
-    """``host`` requests the backends on these ``networks``. ``changed``: its own offer has changed."""
+    """The host with the peer ID ``host`` requests an offer, with the backends on these ``networks``.
+
+    ``changed``: the requesting host's own offer has changed, so the receiver should fetch it in turn.
+    """
 
     host: int
     networks: tuple[str, ...]

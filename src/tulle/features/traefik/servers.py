@@ -1,4 +1,7 @@
-"""Chooses the servers of Traefik's services by the containers' DNS records, as for published ports."""
+"""Chooses the servers of Traefik's services: the replicas to which DNS would send clients now.
+
+So Traefik follows readiness, drains and host failures in the same way as published ports.
+"""
 
 from collections.abc import Collection, Mapping, Sequence
 
@@ -9,7 +12,10 @@ from tulle.resources.traefik import Labelled, Options, configuration
 
 
 def records_at(address: str, host: PeerName, catalog: Catalog) -> list[Record]:
-    """The records of a host's container. There are none after it has exited, or its host was given up."""
+    """The DNS records of the container with this address on this host.
+
+    There are none after the container has exited, or after its host was given up.
+    """
     parsed = parse_ip_address(address)
     records = catalog.at(int(parsed)) if parsed is not None else ()
     return [record for record in records if record.origin == host]

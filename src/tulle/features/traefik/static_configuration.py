@@ -1,8 +1,11 @@
 """Finds ``constraints`` in the static configuration file of a running Traefik.
 
-They limit only Traefik's own providers, so it would serve the excluded sites from tulle's file. The file is
-read through the process, because it can come from a mount, a volume or the image. It is searched as text,
-which works for YAML and TOML: tulle does not apply the expression, but asks for the label.
+Such constraints exclude containers only from Traefik's own providers, and not from tulle's file. Traefik
+would then serve sites that its user has excluded. So tulle withholds the file, and asks the user to copy the
+expression to a label.
+
+The configuration is read through /proc/PID, because it can come from a mount, a volume or the image. tulle
+only needs to know whether there are constraints, so it searches the text, which works for YAML and TOML.
 """
 
 import errno
@@ -17,7 +20,7 @@ from tulle.host.system.foreign_files import read_text
 PROCESSES = Path("/proc")
 _MAX_STEPS = 256
 """The limit for the components of a path and of the symbolic links in it. It ends a loop of links."""
-_CONSTRAINTS = re.compile(
+_CONSTRAINTS = re.compile(  # the key, outside of a comment, with any value but an empty string
     r"""^[^#\n]*\bconstraints["']?[ \t]*[:=](?![ \t]*(""|'')[ \t]*(#|$))""", re.IGNORECASE | re.MULTILINE
 )
 
@@ -60,8 +63,11 @@ def _candidates(process: Path) -> Iterator[str]:
 
 
 def _on_host(process: Path, name: str) -> Path:
-    """The path of a process's file, without links: the kernel would resolve an absolute link in this host's
-    root, not in the container's. Raises OSError."""
+    """The path at which the daemon can open a file of this process. Raises OSError.
+
+    Symbolic links are resolved here, because the kernel would resolve an absolute link from this host's root,
+    and not from the container's.
+    """
     path, parts = process / "cwd", list(Path(name).parts)
     for _ in range(_MAX_STEPS):
         if not parts:
