@@ -1,8 +1,9 @@
 """Measures the traffic between containers, and between hosts, from the kernel's counters, on request.
 
-Rates are the difference between two readings, so the first request waits for ``INTERVAL``. Nothing is
-measured or kept by pair while no requests arrive. Every reading also goes to ``totals``, so the metrics lose
-no traffic.
+A rate is the traffic of an *interval*, the time between two requests. Without a recent request, a new
+interval begins, and the request waits for ``INTERVAL``. While no requests arrive, nothing is measured or kept
+by pair. Each reading of the kernel's counters returns only new traffic, so it is also added to ``totals``,
+for the metrics.
 
 A *pair* is a source and a destination MAC address. A container's *partners* are the other ends of its pairs.
 """
@@ -37,11 +38,13 @@ SUBJECT = Subject("traffic", NoneType, HostTraffic)
 INTERVAL = 1.0
 """Seconds for which traffic is measured if there was no recent request."""
 MIN_INTERVAL, MAX_INTERVAL = 0.5, 5.0
-"""Seconds between two requests: sooner, both get the same response; later, the traffic is measured again."""
+"""In seconds. A request within ``MIN_INTERVAL`` of the last measurement gets the same result. After more than
+``MAX_INTERVAL``, the interval is too long to show the present traffic, so a new one begins.
+"""
 IDLE_TIMEOUT = 60.0
-"""Seconds after which no further request is expected."""
+"""Seconds without a request after which the counts by pair are no longer kept."""
 MAX_PARTNERS = 1000
-"""How many rows about partners a response has. Sums include the others."""
+"""The limit of partners in a response. The containers' sums also include the omitted partners."""
 
 
 class TrafficMeter:
@@ -83,7 +86,7 @@ class TrafficMeter:
             return self._cluster_report
 
     def read(self) -> None:
-        """Add what the kernel has counted since the last time."""
+        """Add the traffic that the kernel has counted since the last call to the totals and the interval."""
         new = self._kernel.path.new_traffic()
         self.totals.add(new)
         if monotonic() - self._interval_start > IDLE_TIMEOUT:
@@ -112,7 +115,8 @@ class TrafficMeter:
             return self._latest
 
     def _end_interval(self) -> tuple[dict[Pair, PairTraffic], dict[PeerName, Volume], float]:
-        """What was exchanged since the last call, by pair and with each peer, and for how many seconds."""
+        """Begin a new interval. Returns the old one's traffic by pair, its traffic by peer, and
+        its seconds."""
         self.read()
         pairs, self._pairs = self._pairs, {}
         before, self._peers_at_start = self._peers_at_start, self._peers()
@@ -121,7 +125,7 @@ class TrafficMeter:
         return pairs, peers, self._interval_start - began
 
     def _peers(self) -> dict[PeerName, Volume]:
-        """What this host has exchanged with each other host."""
+        """The cumulative counters of the traffic with each connected host."""
         node, found = self._runner.node, {}
         for short_id, name in node.mesh.short_ids.items():
             if name != node.hosts.me and node.hosts.is_connected(name):
@@ -158,6 +162,7 @@ class TrafficMeter:
     ) -> list[ContainerTraffic]:
         """The containers of this host with their partners, those with the most traffic first."""
         here = {mac_bytes(row.mac): row for row in rows}
+        # The keys of ``by_partner`` have the local container first, whichever end has sent.
         by_partner, by_container = defaultdict[Pair, Volume](Volume), defaultdict[bytes, Volume](Volume)
         ip_of: dict[bytes, bytes] = {}  # by MAC address
         for pair, traffic in pairs.items():
@@ -181,9 +186,8 @@ class TrafficMeter:
             )
             for mac, volume in by_container.items()
         }
-        for (mac, other), volume in nlargest(
-            MAX_PARTNERS, by_partner.items(), key=lambda item: _bytes(item[1])
-        ):
+        busiest = nlargest(MAX_PARTNERS, by_partner.items(), key=lambda item: _bytes(item[1]))
+        for (mac, other), volume in busiest:
             partner = partners.describe(other, ip_of.get(other, bytes(4)), networks.get(mac, SHARED))
             found[mac].partners.append(msgspec.structs.replace(partner, **_rates(volume, seconds)))
         return sorted(found.values(), key=lambda container: (-container.total_bytes, container.name))

@@ -1,5 +1,7 @@
-"""Names the other end of a container's traffic, for ``tulle top``. The counters have only its MAC and IP
-address, which may belong to a container, a host, or many of them.
+"""Names the *partner*, the other end of a container's traffic, for ``tulle top``.
+
+The kernel's counters have only the partner's MAC and IP address. These may belong to a container or a host,
+or stand for all broadcasts and multicast.
 """
 
 from collections.abc import Mapping
@@ -25,7 +27,10 @@ def name_of(row: ContainerReport, node: Node, network: Network) -> str:
 
 
 class Partners:
-    """``own_bridge``: the MAC address of this host's bridge. ``here``: its containers, by MAC address."""
+    """Looks partners up among this host's containers, and in DNS.
+
+    ``own_bridge``: the MAC address of this host's bridge. ``here``: this host's containers, by MAC address.
+    """
 
     def __init__(
         self, node: Node, path: DataPath, own_bridge: str, here: Mapping[bytes, ContainerReport]
@@ -65,7 +70,8 @@ class Partners:
         return self._node.mesh.self_name if short_id is None else self._node.mesh.short_ids.get(short_id)
 
     def _in_dns(self, peer: PeerName | None, address: bytes, network: Network) -> tuple[str, str]:
-        """The id and the name of the container that a host has registered with this address, or ""."""
+        """The ID and name of the container that ``peer`` has in DNS with this address; "" for
+        what is unknown."""
         names = self._node.names
         if names is None:
             return "", ""

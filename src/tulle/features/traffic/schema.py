@@ -4,7 +4,7 @@ import msgspec
 
 
 class Rates(msgspec.Struct, frozen=True, kw_only=True):
-    """Rounded up, so that 0 means nothing."""
+    """Traffic per second. The values are rounded up, so 0 means that there was no traffic at all."""
 
     sent_bytes: int = 0
     sent_packets: int = 0
@@ -18,27 +18,26 @@ class Rates(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class PeerTraffic(Rates, frozen=True, kw_only=True):
-    """What a host exchanges with the host ``name``, over whatever relays."""
+    """What a host exchanges with another host, directly or through relays.
+
+    ``name`` is the other host's peer ID, and ``nickname`` its host name.
+    """
 
     name: str
     nickname: str
 
 
 class PartnerTraffic(Rates, frozen=True, kw_only=True):
-    """What a container exchanges with one partner.
-
-    ``kind`` is "container", "host" (also for what it forwards, for example to the internet), or "group" for
-    broadcasts and multicast, which are only counted where they are sent. ``name`` is never empty; without a
-    name, it is the IP or MAC address. ``container`` is the id. ``host`` and ``nickname`` identify the
-    partner's host. What is unknown is "".
-    """
+    """What a container exchanges with one *partner*, the other end of its traffic. Unknown fields are ""."""
 
     kind: str
-    name: str
-    container: str = ""
+    """One of "container", "host" and "group". A host also stands for what it forwards, as to the internet.
+    The group is all broadcasts and multicast, which are only counted where they are sent."""
+    name: str  # never empty: without a name, it is the IP or MAC address
+    container: str = ""  # the container's ID
     address: str = ""
-    host: str = ""
-    nickname: str = ""
+    host: str = ""  # the peer ID of the partner's host
+    nickname: str = ""  # its host name
 
 
 class ContainerTraffic(Rates, frozen=True, kw_only=True):
@@ -51,7 +50,7 @@ class ContainerTraffic(Rates, frozen=True, kw_only=True):
 
 
 class HostTraffic(msgspec.Struct, frozen=True, kw_only=True):
-    """The traffic of one host. ``problem``: why it is unknown."""
+    """The traffic of the host with the peer ID ``name``. ``problem``: why it is unknown, or ""."""
 
     name: str
     nickname: str
@@ -61,6 +60,6 @@ class HostTraffic(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class TrafficReport(msgspec.Struct, frozen=True, kw_only=True):
-    """This host is first."""
+    """The traffic of this host, followed by that of other hosts if it was requested."""
 
     hosts: list[HostTraffic]

@@ -55,7 +55,10 @@ class TrafficTotals:
     def __init__(
         self, node: Node, endpoints: Endpoints, shared_network: str, read: Callable[[], None]
     ) -> None:
-        """``shared_network`` is the name for it. ``read`` gets new traffic and calls ``add``."""
+        """``shared_network``: the name under which the shared network is reported.
+
+        ``read`` fetches new traffic from the kernel, and passes it to ``add``.
+        """
         self._node = node
         self._endpoints = endpoints
         self._shared_network = shared_network
@@ -94,7 +97,10 @@ class TrafficTotals:
         return [NetworkTotals(network=name, **asdict(self._by_network[name])) for name in names]
 
     def by_container(self, rows: Sequence[ContainerReport]) -> list[ContainerTotals]:
-        """The totals of the MAX_COUNTED oldest containers on networks. ``rows`` are all containers."""
+        """The totals of each container on each network, for the oldest ``MAX_COUNTED`` endpoints.
+
+        ``rows`` are the status report's rows for all containers, from which the names come.
+        """
         known = {row.mac: row for row in rows}
         found = defaultdict[tuple[str, str, str], Volume](Volume)
         for endpoint in islice(self._endpoints, MAX_COUNTED):
