@@ -1,5 +1,6 @@
-"""``tulle map``: a web page that shows hosts, paths and containers, and what commands show of other hosts.
+"""``tulle map``: a web page that shows hosts, paths and containers.
 
-It only reads: this host's report, gossip, and the views that other hosts return by RPC. Other hosts are
-queried only while a page or a command needs them.
+This package also builds the rows of ``tulle host ls`` and ``tulle container ls`` from the same data. It
+changes nothing, and reads this host's report, gossip, and what other hosts report about themselves by RPC
+(``features/cluster_view``). Other hosts are queried only while a page or a command needs them.
 """

@@ -1,7 +1,8 @@
 """Serves the page of ``tulle map`` to a browser on this machine, as a reverse proxy for the daemon.
 
-Browsers cannot use the daemon's unix socket, and a TCP port is open to all users of this machine. So the page
-has a secret address, and the daemon is asked as the user who runs the command.
+It runs in the command's process, and so reaches the daemon with the rights of the user who runs the command.
+Browsers cannot use the daemon's unix socket, so the proxy listens on a local TCP port. All users of this
+machine can connect to that, so the page's URL contains a secret.
 """
 
 import secrets
@@ -25,9 +26,9 @@ _NO_DAEMON = "the daemon is not running; run `tulle status` on its host to see h
 
 @asynccontextmanager
 async def serve_page(path: str) -> AsyncGenerator[tuple[str, str]]:
-    """Serve the page of the daemon at this unix socket. Returns its address, and a single-use address.
+    """Serve the page of the daemon at this unix socket. Yields the secret URL, and a single-use URL for it.
 
-    The browser is opened with the single-use address, because all users can see its command line.
+    Open the browser with the single-use URL, because all users can see the browser's command line.
     """
     bridge = _ReverseProxy(path)
     runner = web.AppRunner(bridge.app(), access_log=None, shutdown_timeout=0.5, handler_cancellation=True)
@@ -42,7 +43,7 @@ async def serve_page(path: str) -> AsyncGenerator[tuple[str, str]]:
 
 
 class _ReverseProxy:
-    """The secret is in the path of each request. The ``ticket`` redirects there once."""
+    """Forwards requests for /SECRET/PAGE to the daemon. /TICKET redirects to the map, but only once."""
 
     def __init__(self, path: str) -> None:
         self._path = path
@@ -80,7 +81,9 @@ class _ReverseProxy:
 
 
 def _without_daemon(page: str) -> web.Response:
-    """The page loads even now, so that it shows the cluster as soon as the daemon is back."""
+    """The response while the daemon is down. The page's files are served from here, so that the page loads,
+    and shows the cluster as soon as the daemon is back.
+    """
     if (file := page_files().get(INDEX if page == "map" else page.removeprefix("map/"))) is None:
         return web.Response(text=_NO_DAEMON, status=502)
     return web.Response(text=file[0], content_type=file[1], headers=HEADERS)

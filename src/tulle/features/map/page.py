@@ -26,7 +26,7 @@ def page_files() -> dict[str, tuple[str, str]]:
     """The text and the content type of each file, by name."""
     directory = files("tulle.features.map") / "web"
     texts = {file.name: file.read_text("utf-8") for file in directory.iterdir()}
-    # Otherwise the browser would need a round trip for each level of imports.
+    # Preload all scripts, or the browser would need a round trip for each level of imports.
     preloads = (f'<link rel="modulepreload" href="map/{name}">' for name in texts if name.endswith(".js"))
     texts[INDEX] = texts[INDEX].replace("<!-- modulepreload -->", "\n".join(preloads))
     return {name: (text, _CONTENT_TYPES[PurePath(name).suffix]) for name, text in texts.items()}

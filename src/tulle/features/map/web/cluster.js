@@ -37,7 +37,7 @@ export function clusterOf(sections) {
   };
 }
 
-// What the result of a trace depends on, as far as the map knows. If it changes, the result is out of date.
+// The known facts on which a trace between two containers depends, as a string. If it changes, the trace is out of date.
 export function conditionsBetween(source, target) {
   const ends = [source, target].map(({ key, addresses, rules, trouble, host }) => [key, addresses, rules, trouble, host.state]);
   return JSON.stringify([ends, pathBetween(source.host, target.host)?.state === "broken"]);
@@ -130,7 +130,8 @@ function containerOf([id, fullName, addresses, image = "", names = [], rules = "
 
 // --- problems: each has a `key`, `text`, `code` and `severity`, and the `hosts` or the `paths` that have it
 
-// The daemon reports an unreachable host only when its connections have timed out, which takes many seconds.
+// The page reports a host that is cut off by itself: the daemon does so only after its connections have timed out,
+// which takes many seconds.
 function cutOffProblems([here, ...others]) {
   const isCutOff = (host) => (host.state === "unreachable" || host.suspect) && pathBetween(host, here)?.state === "broken";
   return others.filter(isCutOff).map(({ id, name }) => ({
@@ -138,7 +139,7 @@ function cutOffProblems([here, ...others]) {
   }));
 }
 
-// No transport is at fault if the host at one end does not respond at all.
+// Whether a path's trouble is worth reporting. It is not if the host at one end does not respond at all.
 const isToBlame = ({ ends }) => !ends.some((host) => host.suspect || (host.state === "unreachable" && host.unknown));
 
 function hostProblems(hosts, sections) {

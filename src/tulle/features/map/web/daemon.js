@@ -30,8 +30,8 @@ const untilVisible = () => new Promise((resolve) => {
   else resolve();
 });
 
-// Long-poll the daemon while the page is visible. `onSections` gets all sections after each change, and `onOutage`
-// the reason why they may be out of date, or "" after a response.
+// Long-poll the daemon while the page is visible. After each change, `onSections` gets all sections, the named parts
+// of the map's data. `onOutage` gets the reason why they may be out of date, or "" after a response.
 export async function followDaemon(onSections, onOutage) {
   let version = "", sections = {};
   for (;;) {
@@ -40,7 +40,7 @@ export async function followDaemon(onSections, onOutage) {
     try {
       const changes = await get(`map/data?version=${version}`, DATA_TIMEOUT).finally(() => clearTimeout(overdue));
       sections = { ...(changes.complete ? {} : sections), ...changes.sections };
-      onOutage(""); // first, because an outage before the first response has no start time to show
+      onOutage(""); // before the first rendering: an outage that precedes all responses has no start time to show
       if (Object.keys(changes.sections).length) onSections(sections);
       version = changes.version;
     } catch (error) {

@@ -9,7 +9,8 @@ import { classes, commas, containersText, delayText, hostTrouble, lossText, path
 const MAX_WITH_CONTAINERS = 4, MAX_DRAWN = 8, MAX_WITH_ADDRESS = 40; // hosts
 const NOTICEABLE_LOSS = 0.01;
 
-// Where up to four cards are, in percent of the area between the outermost cards' centres. map.css places them there.
+// The [x, y] of each card, for one to four hosts, in percent of the area between the outermost cards' centres.
+// map.css places the cards there.
 const CORNERS = [[[50, 50]], [[0, 50], [100, 50]], [[50, 0], [0, 100], [100, 100]], [[0, 0], [100, 0], [100, 100], [0, 100]]];
 
 export function Hosts() {
@@ -35,7 +36,7 @@ function classOf(host) {
     host.id === state.selectedHost && "selected", !isFound(host) && "faded");
 }
 
-// Also for a VPN client.
+// The button that selects a host or a VPN client.
 export function HostButton({ host: { id, name }, title, children }) {
   const isSelected = id === state.selectedHost;
   return h("button", {

@@ -22,7 +22,7 @@ export const onChange = (callback) => { listener = callback; };
 function update(changes) {
   Object.assign(state, changes);
   const { trace, outage, selectedContainers: ends } = state;
-  // For good: only another trace can show that the path works again.
+  // An outdated trace stays outdated, even if the conditions return: only a new trace can show that the path works.
   if (trace && ends.length === 2) trace.isOutdated ||= Boolean(outage) || trace.conditions !== conditionsBetween(...ends);
   listener();
 }
@@ -73,7 +73,8 @@ export function expand(group) {
 
 export const isSelected = (container) => state.selectedContainers.some(({ key }) => key === container.key);
 
-// `event` is the click. After the keyboard's, the focus moves to the details, and Escape returns it.
+// `event` is the click that caused the selection. If it came from the keyboard (`detail` is 0), the focus moves to the
+// details, and `goBack` returns it.
 export function select({ host = "", containers = [] } = {}, event = undefined) {
   const origin = event?.currentTarget;
   Object.assign(state, { selectedHost: host, selectedContainers: containers });
@@ -92,9 +93,10 @@ export function toggleContainer(container, event) {
   return select({ containers: others.length === 1 ? [...others, container] : [container] }, event);
 }
 
+// Handles Escape: clears the selection, and returns the focus from the details.
 export function goBack() {
   const isInDetails = document.activeElement.closest("aside") !== null;
-  if (!isInDetails || state.selectedContainers.length !== 1) select(); // a single one waits for the other end
+  if (!isInDetails || state.selectedContainers.length !== 1) select(); // a single container stays, as the start of a trace
   if (isInDetails) focusOrigin?.focus();
 }
 
@@ -110,7 +112,7 @@ export async function runTrace() {
   const trace = { port, udp, time: new Date(), conditions: conditionsBetween(source, target) };
   update({ trace });
   try {
-    // The daemon would take its address for that of an external client.
+    // Do not trace a missing container: the daemon would take its address for an external client's.
     const missing = [source, target].find(({ trouble }) => trouble === "missing");
     if (missing) throw new Error(`${missing.name} has stopped or was removed`);
     trace.result = await requestTrace({ from, to, udp, ...(port && { port }) });

@@ -1,4 +1,4 @@
-// Numbers, lists and states in words. Names come from anybody, so they only ever become text, never markup.
+// Formats numbers, lists and states as text. Names are untrusted, so they only ever become text, never markup.
 
 import { h } from "./preact.js";
 
@@ -13,7 +13,7 @@ export function someOf(named) {
   return named.length > 3 ? `${names} and ${named.length - 3} more` : names;
 }
 
-// A message of the daemon, with its `commands` as code. It calls a host "02:00:00:00:00:01(h1)", where "h1" is enough.
+// A message of the daemon, with its `commands` as code. A host such as "02:00:00:00:00:01(h1)" is shortened to "h1".
 export function Message({ text }) {
   const parts = text.replace(/(?:[0-9a-f]{2}:){5}[0-9a-f]{2}\(([^()]+)\)/g, "$1").split("`");
   return parts.map((part, index) => (index % 2 ? h("code", {}, part) : part));
@@ -40,7 +40,7 @@ function ago(time) {
   return minutes < 2880 ? `${Math.round(minutes / 60)} hours ago` : `${Math.round(minutes / 1440)} days ago`;
 }
 
-// "" for a connected host.
+// What is wrong with a host; "" if it is connected.
 export function hostTrouble(host) {
   const seen = host.last_reached ? `, last reached ${ago(host.last_reached)}` : "";
   if (host.state === "unreachable") return `${host.ephemeral ? "missing" : "unreachable"}${seen}`;
