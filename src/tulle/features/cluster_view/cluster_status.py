@@ -20,7 +20,7 @@ TIMEOUT = 0.8
 def with_cluster(report: Report, views: Views, clock: float) -> Report:
     """The report with its field ``cluster``: this host's problems, then the others' by host name.
 
-    ``clock`` is this host's Unix time.
+    ``views``: each other host's response, or the reason why it gave none. ``clock``: this host's Unix time.
     """
     names = nicknames(report)
     clocks = {host: view.clock for host, view in views.items() if isinstance(view, HostView) and view.clock}
@@ -37,7 +37,8 @@ def with_cluster(report: Report, views: Views, clock: float) -> Report:
 
 
 def _wrong_clocks(clocks: Mapping[str, float], names: Mapping[str, str]) -> list[Problem]:
-    """A problem if clocks differ from the median. Of two hosts, the first is taken to be right."""
+    """A problem if some clocks differ from the median. With only two, the first (this host's)
+    is the reference."""
     times = sorted(clocks.values())
     median = times[len(times) // 2] if len(times) > 2 else next(iter(clocks.values()))
     offsets = {host: clock - median for host, clock in clocks.items() if abs(clock - median) >= CLOCKS_DIFFER}

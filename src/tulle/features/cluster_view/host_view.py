@@ -1,7 +1,7 @@
-"""What a host reports to other hosts for their map and status: its problems, paths and containers.
+"""A host's *view*: the problems, paths and containers that it reports for other hosts' map and status.
 
-Gossip brings the rest. A host returns it to any member, so this is the format of a message: only add fields
-with default values.
+Everything else that those show arrives by gossip. Views are sent by RPC to any member, which may run another
+version. So only add fields, and give them default values.
 """
 
 from collections.abc import Iterable, Mapping
@@ -19,51 +19,41 @@ from tulle.resources.policy import NOBODY
 
 
 class PathView(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """The path to a peer. ``transport``: "" if no frames pass directly. ``via``: the host that relays them.
-
-    ``rtt`` is in milliseconds, ``loss`` a share from 0 to 1. ``reason``: why it is not better. ``traffic``:
-    bytes per second in both directions.
-    """
+    """The path from the reporting host to ``peer``."""
 
     peer: str
-    transport: str = msgspec.field(default="", name="carrier")
+    transport: str = msgspec.field(default="", name="carrier")  # "" if no frames pass directly
     encrypted: bool = False
-    rtt: float | None = None
-    loss: float | None = None
-    reason: str = ""
-    via: str = ""
-    traffic: int = 0
+    rtt: float | None = None  # in milliseconds
+    loss: float | None = None  # a share from 0 to 1
+    reason: str = ""  # why the path is broken, relayed, or on a slower transport
+    via: str = ""  # the host that relays the frames
+    traffic: int = 0  # bytes per second, in both directions together
 
 
 class ContainerView(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """A container. ``name``: as its engine calls it. ``names``: in DNS, without the domain.
-
-    ``rules``: its allow rules; "": everybody. ``refused``: the packets that they have refused.
-    ``not_ready``: a ``Reason``.
-    """
+    """A container of the reporting host."""
 
     id: str
-    name: str = ""
+    name: str = ""  # as its engine calls it
     image: str = ""
     addresses: list[str] = []
-    names: list[str] = []
-    rules: str = ""
-    refused: int = 0
-    not_ready: str = ""
+    names: list[str] = []  # its DNS names, without the domain
+    rules: str = ""  # its allow rules; "" if it accepts all connections
+    refused: int = 0  # the number of packets that its rules have refused
+    not_ready: str = ""  # why it is not ready, as a ``Reason``; "" if it is
 
 
 class HostView(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """What a host reports about itself. ``codes``: each problem's code and severity.
-
-    ``problem_reports``: all problems in full, and ``clock``: its Unix time. Only ``status`` gets these.
-    """
+    """What a host reports about itself."""
 
     problems: list[str] = []
-    codes: list[tuple[str, str]] = []
+    codes: list[tuple[str, str]] = []  # the code and severity of each of the ``problems``
     paths: list[PathView] = []
     containers: list[ContainerView] = []
-    problem_reports: list[ProblemReport] = []
-    clock: float | None = None
+    # Only commands such as ``status`` get these two, and the map does not:
+    problem_reports: list[ProblemReport] = []  # all problems in full
+    clock: float | None = None  # the host's Unix time
 
 
 Views = Mapping[str, HostView | str]

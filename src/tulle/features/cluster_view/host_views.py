@@ -1,6 +1,7 @@
 """Collects each host's own view of its problems, paths and containers by RPC.
 
-The map polls the hosts while a page is open. ``status`` and the listings ask them once.
+A *round* asks each other host once. While a page of the map is open, ``latest`` keeps rounds running in the
+background. ``status`` and the listings wait for a single round, with ``query_all``.
 """
 
 import asyncio
@@ -27,23 +28,26 @@ from tulle.report.schema import Report
 
 SUBJECT = Subject("host", object, HostView)
 WITHOUT_TRAFFIC = "without traffic"
-"""The request body for a view without traffic, which takes a second to measure."""
+"""The request body that asks for a view without traffic rates, because measuring them takes a second."""
 MAX_CONCURRENT = 128
-"""Requests of one round at a time. Up to this many hosts can hang without delaying the others."""
+"""The limit of concurrent requests in a round. Up to this many hosts can hang without delaying the others."""
 ROUND_BURST, ROUNDS_PER_SECOND = 16, 4
-"""The rate limit for ``query_all``. Together with scrapes of the metrics, a script in a loop must leave room
-in the other hosts' limit for RPCs."""
+"""The rate limit for ``query_all``. Each host limits the RPCs that it accepts, and a script that runs
+commands in a loop must not use that limit up, even together with scrapes of the metrics.
+"""
 IDLE_TIMEOUT = 10.0
 """Seconds for which other hosts are queried after the last request of a page."""
 
 MIN_ROUND, PAUSE = 2.0, 0.1
-"""Seconds that a round of asking all hosts takes at least, and seconds between two requests in it."""
+"""For the map: the minimum seconds for a round, and the seconds between two of its requests."""
 
 FIRST_PAUSE = 0.01
-"""Seconds between two requests when the map is opened."""
+"""Seconds between two requests in the first round, so that a newly opened map fills quickly."""
 
 CPU_SHARE, MAX_CACHE_SECONDS = 0.01, 10.0
-"""The share of a CPU that responses may take, and the seconds for which a response is reused at most."""
+"""A response for the map is cached long enough that building it takes only ``CPU_SHARE`` of a CPU, but at
+most for ``MAX_CACHE_SECONDS``.
+"""
 
 
 class HostViews:
@@ -66,7 +70,8 @@ class HostViews:
         self._traffic = traffic
         self._user_asked = user_asked
         self._rounds = TokenBucket(ROUND_BURST, ROUNDS_PER_SECOND)
-        self._next_rounds: dict[float, asyncio.Task[Views]] = {}  # by timeout; they wait for ``_rounds``
+        self._next_rounds: dict[float, asyncio.Task[Views]] = {}
+        """By timeout: the round that has not started yet, because it waits for the rate limit."""
         self._views: dict[PeerName, HostView | str] = {}  # a string says why a host has no view
         self._in_use_until = 0.0
         self._is_polling = False
@@ -75,7 +80,10 @@ class HostViews:
         rpc.serve(SUBJECT, self._respond)
 
     def latest(self) -> Views:
-        """What each host that can be reached has reported, or why it has not. Returns immediately."""
+        """The last view of each reachable host, or why it has none.
+
+        Returns immediately, and keeps the background rounds running for another ``IDLE_TIMEOUT``.
+        """
         self._in_use_until = time.monotonic() + IDLE_TIMEOUT
         if not self._is_polling:
             self._is_polling = True
@@ -139,9 +147,8 @@ class HostViews:
             return str(error)
 
     async def _respond(self, body: object) -> HostView:
-        """Respond with the view of this host. A view with traffic is cached: the more CPU time it took, the
-        longer.
-        """
+        """Respond with the view of this host. A view with traffic is cached: the more CPU time
+        it took, the longer."""
         if body == WITHOUT_TRAFFIC:
             self._user_asked()
             report = await self._report()
