@@ -1,5 +1,5 @@
-"""Service discovery: makes the DNS names of containers follow the inventory.
+"""Service discovery: adds to the DNS names of this host's containers, and warns of ambiguous service names.
 
-It writes only this host's names, which are gossiped. An unhealthy or stopping container keeps its names in
-their not-ready form: it gets no new clients, but policy still allows it as a client.
+Only this host's names are written, and gossip spreads them. An unhealthy or stopping container keeps its
+names, marked as not ready: it gets no new clients, but allow rules still accept it as a client.
 """

@@ -1,8 +1,12 @@
 """Finds service names that resolve to the containers of several Compose projects.
 
-Projects often share a network with their proxy, and each has a ``web`` there. That is harmless until a client
-resolves ``web`` on that network. So it is reported only if a client has looked it up, or if another service
-of one of the projects would get it from there, because it has no other network with that name.
+Projects often share a network with their reverse proxy, and each may have a service ``web`` there. That is
+harmless until a client resolves ``web`` on that network, and gets the containers of all projects. So the name
+is reported only in two cases:
+
+- A client has looked it up.
+- Another service of one of the projects would resolve it there, because none of its other networks has a
+  ``web``.
 """
 
 from collections import defaultdict
@@ -36,8 +40,10 @@ def mixed_projects(
     names_for: Callable[[ContainerInfo], VisibleNames | None],
     looked_up: set[bytes],
 ) -> Iterator[Unapplied]:
-    """Warnings for the ``shared`` names that affect this host's ``containers``, or that clients have
-    ``looked_up``. ``names_for`` returns the DNS names that a container sees.
+    """Warnings for the ``shared`` names that affect this host's ``containers``, or that are in ``looked_up``.
+
+    ``shared`` is the result of ``shared_service_names``. ``looked_up`` has the names that clients have
+    queried, in DNS wire form. ``names_for`` returns the DNS names that a container sees.
     """
     for name, projects in sorted(shared.items()):
         service, registered = name.partition(".")[0], wire_form(name)
@@ -48,7 +54,7 @@ def mixed_projects(
             if container.labels.project in projects
             and container.labels.service.lower() != service
             and (names := names_for(container)) is not None
-            and not names.is_reserved(bare_name)  # otherwise its own project's name hides the others
+            and not names.is_reserved(bare_name)  # if reserved, it gets only its own project's containers
             and names.find(bare_name).registered == registered
         ]
         if affected or registered in looked_up:

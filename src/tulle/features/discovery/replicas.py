@@ -1,8 +1,11 @@
-"""Warns of Compose services that look like single instances, and run on several hosts.
+"""Warns of a Compose service that looks like a single instance, but runs on several hosts.
 
-``features.claims`` prevents that for a service with local data, unless it ran like that under 0.15. A service
-with only a ``container_name`` is never refused. Compose names the container alike on each host, which
-distinguishes the same project from another project with the same service name.
+A service looks like a single instance if it stores data or has a ``container_name``. ``features.claims``
+prevents a second copy of a service with data, but not one that already ran under tulle 0.15. A service that
+only has a ``container_name`` is never refused.
+
+Copies are found by container name, which Compose chooses alike on each host. The service name would also
+match other projects.
 """
 
 import re
@@ -21,14 +24,14 @@ def unintended_replicas(
     container: ContainerInfo, endpoints: Sequence[Endpoint], elsewhere: Callable[[str, Endpoint], set[str]]
 ) -> list[Unapplied]:
     """The warning if a container's service also runs on other hosts, although it looks like a single
-    instance: it has a ``container_name`` or stores data.
+    instance.
 
-    ``elsewhere`` returns the other hosts that have a container name on the network of an endpoint.
+    An invalid value of the label ``REPLICATED`` is reported too. ``elsewhere`` returns the other hosts that
+    have a container with a given name on the network of an endpoint.
     """
     labels = container.labels
     replicated = labels.is_on(REPLICATED)
-    # A missing label is False; None is an invalid value.
-    if replicated is None:
+    if replicated is None:  # the value is invalid; a missing label is False
         value = labels.own[REPLICATED].strip().lower()
         subject, reason = label_of(REPLICATED, container.shown), f"has the invalid value {value[:40]!r}"
         return [Unapplied(subject, reason, f"write true or false, and {RECREATE}")]
