@@ -41,7 +41,7 @@ def check_labels(container: ContainerInfo, is_connected: bool) -> list[Unapplied
             found.append(Unapplied(subject, "is a network option", "set it in the network's driver options"))
         elif key not in KNOWN:
             found.append(Unapplied(subject, "is unknown", f"write {nearest(key)}, and {RECREATE}"))
-        elif not is_connected and (value or key != PUBLISH):
+        elif not is_connected and (value or key != PUBLISH):  # an empty list of ports needs no network
             found.append(_not_connected(subject, container))
         elif key == SINGLE_ADDRESS and labels.is_on(key) is None:
             reason = f"has the invalid value {value[:40]!r}"
