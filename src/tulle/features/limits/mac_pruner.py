@@ -1,7 +1,8 @@
 """Deletes the MAC addresses of containers that are gone, so that the eBPF MAC table never fills up.
 
-Silence does not show that a container is gone, and frames to a deleted address are flooded, so that all hosts
-could read them. So an address is deleted only when its host reports that no container has it.
+A bridge would delete an address after a time without frames. But a silent container may still exist, and
+frames to a deleted address are flooded, so that all hosts could read them. So a *silent* address, one without
+frames for ``MIN_SILENCE``, is deleted only when its host reports that no container has it.
 """
 
 import asyncio
@@ -34,8 +35,9 @@ class MacPruner(Feature):
     def __init__(self, core: Core) -> None:
         self._core, self._node = core, core.runner.node
         self._size_after_pruning = 0
-        """The table's size after the last pruning. Silent addresses of hosts that did not respond are left
-        out, so they count as growth, and are asked for again."""
+        """The table's size after the last pruning, minus the silent addresses of hosts that did not respond.
+        Those addresses thus count as growth, which brings the next pruning closer.
+        """
 
     async def start(self) -> None:
         self._core.rpc.serve(SUBJECT, self._respond)  # only now are all containers known
@@ -53,8 +55,9 @@ class MacPruner(Feature):
             return
         silent = await asyncio.to_thread(self._silent)
         in_use = {short_id: await self._in_use(short_id) for short_id in silent}
-        for short_id, macs in (await asyncio.to_thread(self._silent)).items():  # some have sent meanwhile
-            if (live := in_use.get(short_id)) is None:
+        still_silent = await asyncio.to_thread(self._silent)  # some may have sent frames during the RPCs
+        for short_id, macs in still_silent.items():
+            if (live := in_use.get(short_id)) is None:  # no response, so keep its addresses
                 size -= len(macs)
             else:
                 gone = [mac for mac in macs & silent[short_id] if mac.hex(":") not in live]
@@ -71,11 +74,13 @@ class MacPruner(Feature):
         return silent
 
     async def _in_use(self, short_id: ShortId | None) -> set[str] | None:
-        """The addresses that a host has; None if it is down, or runs Weave Net."""
+        """The MAC addresses that a host has; None if that is unknown, as when it is down or
+        runs Weave Net."""
         hosts = self._node.hosts
         host = hosts.me if short_id is None else self._node.mesh.short_ids.get(short_id)
-        # No host has this short id. Its addresses are unused, unless a current host's id is not known yet.
         if host is None:
+            # No known host has this short id, so its addresses are unused. But that is certain only if the
+            # short ids of all current hosts are known.
             current = {known.id for known in hosts.all() if known.state is not HostState.LEFT}
             return set() if current <= set(self._node.mesh.short_ids.values()) else None
         try:
