@@ -1,12 +1,13 @@
 """Lets containers reach their host at their network's gateway address, as on Docker's bridges.
 
-On Docker's own networks, the first address of the subnet is the host, and containers reach its services
-there. For each such address (``Network.host_address``) with containers on this host, a local route over the
-bridge makes it an address of the host. Containers have a permanent neighbour entry for it, so each reaches
-its own host. The routes are removed with the bridge.
+On Docker's own networks, the first address of the subnet is the host, and containers reach the host's
+services there. tulle imitates that on each host that has containers on the network: a local route over the
+bridge makes that address (``Network.host_address``) an address of the host. Containers have a permanent
+neighbour entry for it, so each reaches its own host. The routes are removed with the bridge.
 
-An address gets no local route if another interface has a route to it, because it may be a machine on the LAN.
-Routes via a router that are broader than the subnet, such as a VPN's 172.16.0.0/12, are ignored for that.
+If another interface has a route to the address, it may belong to a machine on the LAN, and gets no local
+route. A route via a router does not prevent the local route if it is broader than the network's subnet, like
+a VPN's 172.16.0.0/12.
 """
 
 import asyncio

@@ -1,9 +1,10 @@
 """Keeps IPv6 off in containers whose user has turned it off with a sysctl.
 
 Docker turns IPv6 off at each interface that it has no IPv6 address for (``setInterfaceIPv6`` in moby 28's
-libnetwork/osl/interface_linux.go), so tulle turns it back on at tulle interfaces. Only the container's
-configuration tells whether the user wants it off. Such a container has no IPv6 address from tulle, and so its
-names have no AAAA records.
+libnetwork/osl/interface_linux.go), so tulle turns it back on at tulle interfaces. The interface therefore
+does not show whether the user wants IPv6 off; only the container's configuration does. This feature reads
+that, and turns IPv6 off again. Such a container has no IPv6 address from tulle, and its names have no AAAA
+records.
 """
 
 from collections.abc import Collection
@@ -24,8 +25,8 @@ class Ipv6OptOut(Feature):
     def container_changed(self, before: ContainerInfo | None, after: ContainerInfo | None) -> None:
         if after is None:
             return
-        # The sysctl can be for the whole container, in an endpoint's driver options, or for an interface
-        # name.
+        # Users can set the sysctl in three ways: for the whole container, in an endpoint's driver options, or
+        # for an interface with a certain name.
         by_option = {interface.veth for interface in after.interfaces if interface.disables_ipv6}
         for endpoint in self._core.inventory.endpoints_of(after):
             if after.disables_ipv6 or endpoint.veth in by_option:

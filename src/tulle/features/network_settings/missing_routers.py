@@ -1,4 +1,5 @@
-"""Reports networks whose default gateway should be a router container, if no container has that address."""
+"""Reports networks that expect a router container as their default gateway, if no container has
+its address."""
 
 from ipaddress import IPv4Address
 
@@ -28,7 +29,8 @@ class MissingRouters(Feature):
     def _lacks_router(self, network: Network) -> bool:
         """Whether no container on any host has the network's gateway address.
 
-        Other hosts announce most addresses only with their DNS names, so without DNS the result is False.
+        False if DNS is off, because this host learns most addresses of other hosts only through their DNS
+        names.
         """
         address, names = IPv4Address(network.gateway), self._core.names
         if not names.domain or self._endpoints.with_address(address):
