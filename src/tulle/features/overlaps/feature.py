@@ -1,11 +1,13 @@
-"""Gives each address of overlapping networks one winner on this host, and reconciles the kernel with that.
+"""Decides which network an address belongs to on this host, where isolated networks have overlapping subnets.
 
-Local containers come first, then containers whose egress gateway this host is, then backends of published
-ports. An address is blocked while it moves to another network, until nothing refers to its former winner.
+The host's IP stack can give an address to only one network, its *winner*. An ``AddressUse`` says that a
+network needs an address here, and the first use wins (``Winners.used``). The order of uses is: local
+containers, containers whose egress gateway this host is, and backends of published ports. An unused address
+belongs to the default winner of its subnet (``Winners.defaults``): the first network for which this host is
+an egress gateway or has VPN clients.
 
-An ``AddressUse`` says that a network needs an address here; the first use wins (``used``). An unused address
-belongs to the default winner of its subnet (``defaults``): the first network for which this host is an
-egress gateway or has VPN clients.
+When an address gets a new winner, it is *moving*: nftables blocks it until nothing in the kernel refers to
+its former winner. ``_reconcile`` has the steps.
 """
 
 import asyncio
@@ -41,7 +43,8 @@ class OverlappingNetworks(Feature):
         self._core, self._kernel, self._node = core, core.kernel, core.runner.node
         self._ports, self._gateways = ports, gateways
         self._overlaps, self._winners = Overlaps(), Winners()
-        self._shared = state  # gets new winners only after their addresses are blocked
+        self._shared = state
+        """Read by ports and gateways. It gets new winners only after the moving addresses are blocked."""
         self._connecting: list[AddressUse] = []  # the addresses of local containers that have no endpoint yet
         self._moving: set[IPv4Address] = set()
         """The addresses with a new winner, which are blocked until the former winner's entries are gone."""
@@ -93,7 +96,7 @@ class OverlappingNetworks(Feature):
                 self._connecting.remove(use)
 
     async def _catch_up(self) -> str:
-        """Why the kernel is not up to date; "" if it is."""
+        """Reconcile now, and wait for that. Returns why it has failed; "" if the kernel is up to date."""
         try:
             succeeded = await asyncio.wait_for(self._check.catch_up(), CONNECT_TIMEOUT)
         except TimeoutError:
@@ -103,6 +106,7 @@ class OverlappingNetworks(Feature):
     # -- desired state
 
     def _local_uses(self) -> list[AddressUse]:
+        """The addresses in overlapping subnets that this host's containers have, or are about to get."""
         connected = [
             AddressUse(address.ip, network)
             for network in self._overlaps.networks
@@ -115,8 +119,9 @@ class OverlappingNetworks(Feature):
     def _named_on(self, network: Network) -> Iterator[AddressUse]:
         """The addresses of the network's containers on all hosts, from their DNS records.
 
-        Records have no network ID. So the zone must match, and records of ``foreign_hosts`` are skipped:
-        these hosts have containers only on another network with the same subnet.
+        Records have no network ID, so they are matched by the network's DNS zone. The records of
+        ``foreign_hosts`` are skipped, because those hosts have containers only on another network with the
+        same subnet.
         """
         if (names := self._node.names) is None:
             return
@@ -128,7 +133,11 @@ class OverlappingNetworks(Feature):
                 yield AddressUse(IPv4Address(number), network)
 
     def _egress(self) -> Routed:
-        """The overlapping subnets that have egress, except for the addresses of networks without it."""
+        """Which addresses in overlapping subnets may reach external networks through this host.
+
+        That is each overlapping subnet of a network with egress (``routed``), except for the addresses that
+        networks without egress use in it.
+        """
         networks = self._overlaps.networks
         routed = [network for network in networks if network.routed]
         blocked = [use.address for use in self._local_uses() if not use.network.routed]
@@ -142,7 +151,8 @@ class OverlappingNetworks(Feature):
         own = {address for address, winner in used.items() if winner == network}
         foreign = {address for address in used.keys() - own if address in network.range}
         subnets = []
-        # The first matching default wins, so only the subnets before this network's own are foreign to it.
+        # An unused address belongs to the first default that contains it. So this network must not use the
+        # subnets that come before its own entry.
         for subnet, winner in defaults.items():
             if winner == network:
                 break
@@ -176,8 +186,11 @@ class OverlappingNetworks(Feature):
         return INTERVAL if is_overlapping or self._moving else None
 
     def _choose_winners(self, neighbours: set[tuple[IPv4Address, int]]) -> bool:
-        """Update ``_winners`` and ``_moving``. ``neighbours``: the bridge's entries, with network numbers.
-        Returns whether this host forwards for containers of other hosts on overlapping networks."""
+        """Update ``_winners`` and ``_moving``.
+
+        ``neighbours``: the bridge's neighbour entries, each as its address and network number. Returns
+        whether this host forwards packets for other hosts' containers on overlapping networks.
+        """
         has_rivals = self._overlaps.rivals_of  # empty unless the network's subnet overlaps another
         local = self._local_uses()
         with_egress = list(filter(has_rivals, self._gateways.gateways.own_networks()))
@@ -190,7 +203,9 @@ class OverlappingNetworks(Feature):
             former, winner = before.of(address), winners.of(address)
             if former is not None and winner not in (None, former):
                 self._moving.add(address)
-        for address, number in neighbours:  # also from before the overlap, and from a previous daemon
+        # An address also moves if its neighbour entry is for another network than the winner. Such an entry
+        # may date from before the overlap, or from a previous daemon.
+        for address, number in neighbours:
             winner = winners.of(address) if address in self._overlaps else None
             if winner is not None and self._core.networks.channel.number(winner) != number:
                 self._moving.add(address)
