@@ -1,4 +1,8 @@
-"""Stores which hosts have confirmed that they no longer take a reused address for its former holder."""
+"""Stores the quarantines: for each reused address, which hosts have confirmed that they forgot its former
+holder.
+
+A *successor* is a container that may take the former holder's place, such as the same one after a restart.
+"""
 
 from collections.abc import Callable, Container, Iterable, Iterator, Mapping
 
@@ -12,14 +16,17 @@ from tulle.runtimes.docker.plugin.addresses.former_addresses import Holder
 KIND = "reused-address"
 
 Confirmations = dict[PeerName, int]
-"""The last known short id of each host that has confirmed. The topology forgets hosts without a daemon."""
+"""The hosts that have confirmed, each with its last known short id. The eBPF map needs the short id even
+while the host has no daemon, but the topology forgets it then.
+"""
 
 
 class Reuse(msgspec.Struct, eq=False):
-    """An address that another container has got after ``former``.
+    """An address that has passed from the container ``former`` to another container.
 
-    Say the address passed from A to B (``former``) to C. The ``confirmed`` hosts have forgotten A and B.
-    The hosts in ``know_former`` (None: all) have forgotten A, which is enough if C is a successor of B.
+    Say the address passed from A to B (``former``), and now to C. The ``confirmed`` hosts have forgotten both
+    A and B. The hosts in ``know_former`` have forgotten A, but may still take the address for B's. That is
+    enough if C is a successor of B. ``know_former`` is None if this holds for all hosts.
     """
 
     former: Holder
@@ -30,7 +37,8 @@ class Reuse(msgspec.Struct, eq=False):
 class ReusedAddresses:
     """The stored ``Reuse`` record of each address that has passed from one container to another.
 
-    A record outlives its container, whose successors need the same quarantine. ``keep`` saves one soon.
+    A record outlives its container, whose successors need the same quarantine. ``keep`` queues a change for
+    the state file.
     """
 
     def __init__(self, records: Iterable[Record], keep: Callable[[Save], None]) -> None:
@@ -49,6 +57,8 @@ class ReusedAddresses:
         """Start a quarantine: a container, not identified yet, has got the address of ``former``."""
         reuse = Reuse(former)
         if (earlier := self._reuses.get(former.key)) is not None:
+            # The address is still in quarantine. If that is about an older holder, the hosts that have
+            # confirmed are those that know ``former``.
             reuse.know_former = earlier.know_former if earlier.former == former else earlier.confirmed
         self._put(reuse)
 
