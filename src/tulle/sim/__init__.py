@@ -13,7 +13,7 @@ Start with ``run.run(scenario, seed)``. A scenario (``scenarios``) is a schedule
 - Checks: ``promises``, ``convergence``, ``merge_laws``, ``isolation``, ``forwarding_walk``, ``memory_usage``,
   ``dns_client``, ``counting_allocator``.
 - Claims on data have a small world of their own, with disks and containers but without packets:
-  ``claim_host``, ``claim_history``.
+  ``claim_host``, ``claim_history``. ``port_history`` does the same for claims on published ports.
 - Output: ``trace``, ``failure_report``, ``metrics``, ``plots``, ``html_report``.
 
 The same scenario and seed must always give exactly the same run, so all randomness comes from the seed.

@@ -15,8 +15,8 @@ from tulle.sim.claim_host import SERVICES, ClaimHost, Copy
 from tulle.sim.promises import Promise, Violation
 
 HOSTS = 3
-_MAX_ROUNDS = 20
-"""Of gossip and plans, after which the claims must be at rest."""
+MAX_ROUNDS = 20
+"""The rounds of gossip and plans after which the claims must have stopped changing."""
 _WEIGHTS = {
     "up": 10,
     "stop": 1,
@@ -35,7 +35,8 @@ _WEIGHTS = {
 
 @dataclass
 class _Fact:
-    """Something about a copy on ``host``, which binds the hosts that have ``heard`` of it."""
+    """The status of the copy of the volume ``name`` on ``host``. Only the hosts that have ``heard`` of that
+    status must act on it."""
 
     host: ClaimHost
     name: str
@@ -43,7 +44,10 @@ class _Fact:
 
 
 class ClaimHistory:
-    """``steps`` lists what has happened, for the report of a violation."""
+    """Three hosts and a few of the ``SERVICES``. The seed decides all steps.
+
+    ``steps`` lists what has happened, for the report of a violation.
+    """
 
     def __init__(self, seed: int) -> None:
         self._rng, self._now, self.steps = Random(seed), Instant(0.0, 0.0), list[str]()
@@ -52,8 +56,9 @@ class ClaimHistory:
         self._isolated: set[PeerName] = set()
         self._removed: set[PeerName] = set()
         self._current: dict[Copy, _Fact] = {}
-        """The only copies of their volumes that have served, as all hosts know."""
+        """The copies that have served while all hosts were connected. No other copy of their volumes may."""
         self._outdated: dict[Copy, _Fact] = {}
+        """The copies that have lost to another copy, and must not serve until a user claims them."""
         self._owners: dict[str, ClaimHost] = {}
         """By service: the host on which all hosts have seen it serve, unless a user has intervened since."""
 
@@ -143,7 +148,7 @@ class ClaimHistory:
             self._current = {copy: fact for copy, fact in self._current.items() if fact.host is not removed}
 
     def _groups(self) -> list[list[ClaimHost]]:
-        """The hosts that reach each other. The first group may be empty."""
+        """The sets of hosts that reach each other. The first has all that are not isolated, if any."""
         running = [host for host in self.hosts if host.is_on]
         return [
             [host for host in running if host.id not in self._isolated],
@@ -152,7 +157,7 @@ class ClaimHistory:
 
     def _converge(self, group: list[ClaimHost]) -> None:
         everybody, connected = {host.id for host in self.hosts}, {host.id for host in group}
-        for _ in range(_MAX_ROUNDS):
+        for _ in range(MAX_ROUNDS):
             before = [host.channel.generation for host in group]
             pairs = list(permutations(group, 2))
             for host, other in self._rng.sample(pairs, len(pairs)):

@@ -3,7 +3,7 @@
 It has the daemon's gossip channel and decisions. Only the observations come from a model.
 """
 
-from collections.abc import Iterator, Set
+from collections.abc import Iterator, Sequence, Set
 from dataclasses import dataclass, field
 from itertools import count
 
@@ -15,7 +15,7 @@ from tulle.resources.containers.claim_plan import Deadlines, plan
 from tulle.resources.containers.claims import ending
 from tulle.resources.containers.data_owners import DataOwners
 from tulle.resources.containers.observations import Access, Directory, LocalContainer, Mount, Observations
-from tulle.resources.containers.record import ContainerRecord, HostRecord, Location, Storage, Volume
+from tulle.resources.containers.record import Claim, ContainerRecord, HostRecord, Location, Storage, Volume
 
 PROJECT = "shop"
 SERVICES: dict[str, dict[str, Access]] = {
@@ -110,8 +110,7 @@ class ClaimHost:
         return [name for name in running if self.is_on and not owners.obstacle(self.id, self._observed(name))]
 
     def hear(self, other: ClaimHost, hosts: Set[PeerName], now: Instant) -> None:
-        for payload in other.channel.encode_some("", frozenset(hosts), now):
-            self.channel.merge("", payload, other.id, False, now)
+        gossip(other.channel, other.id, self.channel, hosts, now)
 
     def reconcile(self, connected: Set[PeerName], now: Instant) -> None:
         claims = self.channel.project_claims(PROJECT)
@@ -132,11 +131,7 @@ class ClaimHost:
         )
         result = plan(claims, seen, self._deadlines, now.mono)
         self._deadlines = result.deadlines
-        for claim in result.claims:
-            self.channel.claim(claim)
-        for claim in own:
-            if claim.key not in {each.key for each in result.claims}:
-                self.channel.release(claim)
+        write_claims(self.channel, own, result.claims)
 
     def _observed(self, service: str) -> LocalContainer:
         container = self.containers[service]
@@ -150,6 +145,23 @@ class ClaimHost:
 
     def _mount(self, name: str, access: Access) -> Mount:
         return Mount(volume=_volume(name), source=name, access=access, has_files=self.disk[name].has_files)
+
+
+def gossip(
+    source: ContainersChannel, sender: PeerName, target: ContainersChannel, hosts: Set[PeerName], now: Instant
+) -> None:
+    """Send all that the ``sender``'s channel knows about these ``hosts`` to another host's channel."""
+    for payload in source.encode_some("", frozenset(hosts), now):
+        target.merge("", payload, sender, False, now)
+
+
+def write_claims(channel: ContainersChannel, before: Sequence[Claim], wanted: Sequence[Claim]) -> None:
+    """Replace a host's own claims on one project with the result of a plan."""
+    for claim in wanted:
+        channel.claim(claim)
+    for claim in before:
+        if claim.key not in {each.key for each in wanted}:
+            channel.release(claim)
 
 
 def _volume(name: str) -> Volume:

@@ -71,6 +71,10 @@ class Promise(Enum):
         "to exist or to have been lost."
     )
     OWNER_STARTS = "The owner of a service starts it, whichever hosts it reaches and whatever they start."
+    PORT_OWNER = (
+        "Connected hosts give a published port to one project. Only a user's command takes it from that "
+        "project while it has a backend, and for ten minutes afterwards."
+    )
     NO_PLAINTEXT = (
         "In an encrypted cluster, no third host can read unicast between two hosts with keys, even while a "
         "daemon is down."

@@ -56,6 +56,13 @@ BUGS = {
         "",
         test=_CLAIMS,
     ),
+    "a-port-is-free-after-down": Bug(
+        (Promise.PORT_OWNER,),
+        "resources/containers/port_plan.py",
+        ' and is_due(("unused", claim.key), kept):',
+        ":",
+        test=_CLAIMS,
+    ),
     "search-ends-after-an-hour": Bug(
         (*_CUT_OFF, Promise.AGREEMENT),
         "mesh/dialing/search.py",
