@@ -3,6 +3,7 @@ is answered only by its own project, and bystanders keep serving."""
 
 import asyncio
 import itertools
+import time
 from functools import partial
 from pathlib import Path
 
@@ -126,8 +127,7 @@ async def _check_owner(model: HurriedModel, container: Container) -> str:
         return ""
     if container.pid:
         return "" if await _is_in_use(model, container) else "is cut off"
-    # Podman never repeats a start that has failed without the daemon.
-    may_stay_down = container.is_podman or container.id in model.refused
+    may_stay_down = container.id in model.refused
     is_down = container.is_restarting or container.restart_error
     return f"stays down: {container.restart_error}" if is_down and not may_stay_down else ""
 
@@ -135,8 +135,12 @@ async def _check_owner(model: HurriedModel, container: Container) -> str:
 async def _check_second_copy(model: HurriedModel, data: Data, container: Container) -> str:
     if not data.is_foreign_on(container.host):
         return ""
+    is_overdue = time.monotonic() > model.cut_off_deadline
     if await _is_in_use(model, container):
-        return f"is not cut off, although {data} is {f'on {data.owner}' if data.owner else 'outdated there'}"
+        wrong = f"is not cut off, although {data} is {f'on {data.owner}' if data.owner else 'outdated there'}"
+        if is_overdue:
+            raise Finding("split", f"{container} {wrong}")
+        return wrong
     if container.host in model.cluster.without_daemon:
         return ""
     problems = await asyncio.to_thread(model.cluster.problems, container.host)

@@ -121,7 +121,7 @@ class HurriedCluster(Cluster):
             return host not in self.members and self.is_complete
         if verb == "remove":  # an ephemeral host could join again only after two leases
             return len(self.present) == len(HOSTS) and not self.has_fault and host != self.ephemeral
-        if verb in ("on-bridge", "restore"):  # tulle does not watch Podman's bridges
+        if verb in ("on-bridge", "restore"):  # an idle daemon polls Podman, and may miss these containers
             hosts = {host, *words[1:]}
             return self.is_complete and hosts <= may_claim and not any(map(self.has_podman, hosts))
         if verb in ("claim", "claim-port"):

@@ -1,13 +1,19 @@
 """Passes what Docker reports, and what the users have done, to the models of the data and of the port."""
 
 import threading
+import time
 
+from lab.wait import SLOWNESS
 from stress.operations.containers import Container
 from stress.operations.hurried.cluster import HurriedCluster
 from stress.operations.hurried.data import Data
 from stress.operations.hurried.port import Port
 from stress.operations.hurried.workloads import DATABASE, PROJECTS, STORES
 from stress.operations.model import Model
+
+CUT_OFF = 2.0 * max(1.0, SLOWNESS / 3)
+"""Seconds in which connected hosts must have cut off a second copy. That is the manual's limit, unless
+``LAB_SLOWNESS`` is above its default."""
 
 
 class HurriedModel(Model):
@@ -19,7 +25,10 @@ class HurriedModel(Model):
         self.databases = {data.project: data for data in self.data if data.store is DATABASE}
         self.port = Port(cluster)
         self.refused: set[str] = set()
-        """The IDs of the containers that have not run since their host did not own their data."""
+        """The IDs of the containers that have not run since a start may have failed for a good reason: their
+        host did not own their data, or it had no daemon and runs Podman, which never repeats a start."""
+        self.cut_off_deadline = 0.0
+        """The monotonic time after which no second copy may be in use."""
         self._has_run: set[str] = set()  # container IDs
         self._lock = threading.Lock()  # concurrent commands refresh the model
 
@@ -43,11 +52,20 @@ class HurriedModel(Model):
                 data.observe(self.of_services(data.project, *data.store.writers), volumes)
                 users = self.of_services(data.project, *data.store.writers, *data.store.readers)
                 self.refused |= {user.id for user in users if user.host != data.owner}
+                self.refused |= {
+                    user.id for user in users if user.is_podman and user.host in self.cluster.without_daemon
+                }
                 self.refused -= {user.id for user in users if user.host == data.owner and user.pid}
             self.port.observe(
                 [one for one in self.containers if one.published_port and one.id in self._has_run]
             )
-            return before != self.containers
+            if has_changed := before != self.containers:
+                self.note_change()
+            return has_changed
+
+    def note_change(self) -> None:
+        """A command has finished, hosts have connected, or a container has started or stopped."""
+        self.cut_off_deadline = time.monotonic() + CUT_OFF
 
     def note_contacts(self) -> None:
         """Connected hosts have had time to tell each other."""

@@ -10,16 +10,14 @@ from lab import CommandFailed
 from stress.operations.history import CONCURRENTLY, Finding
 from stress.operations.hurried import checks
 from stress.operations.hurried.cluster import HurriedCluster
-from stress.operations.hurried.model import HurriedModel
+from stress.operations.hurried.model import CUT_OFF, HurriedModel
 from stress.operations.hurried.workloads import services_of
 from stress.operations.model import Checks
 from stress.operations.player import Player
 from stress.operations.stale_clients import StaleClients
 
-GRACE = 5.0
-"""Seconds in which connected hosts must have applied each other's news."""
 _MAX_REFUSALS = 4
-"""For one command. A first command can be refused for the port, or for a concurrent start."""
+"""For one command. While other hosts start the same project, each can take a service after a refusal."""
 _SPREADS = re.compile(r" (heal|returns|join|remove|daemon start|reboot|engine)\b| & ")
 """After these steps, hosts may have news for each other that the model has not seen."""
 _REFUSAL = re.compile(
@@ -92,13 +90,13 @@ class HurriedPlayer(Player):
             self._report(Finding("refusal", f"{command} does not name {sorted(missing)}:{refusal.facts}"))
 
     def _follow(self, command: str, refusal: _Refusal) -> str:
-        """Run a refusal's first command. Returns the next refusal, if the daemon could not foresee it: it
-        does not read Compose files, so it knows a project's port only from a container."""
+        """Run a refusal's first command. Returns its error if a concurrent start on another host may have
+        caused another refusal, which no daemon can foresee. That refusal is followed in turn."""
         if not refusal.advice:
+            self._report(Finding("advice", f"the refusal of {command} has no command:{refusal.facts}"))
             return ""
         host, _, project, version, *_ = command.split()
         before, error = self._stored(host, project), ""
-        knows_port = any(web.host == host for web in self.model.of_services(project, "web"))
         try:
             self.cluster.run_in_project(host, project, *refusal.advice)
         except CommandFailed as failure:
@@ -107,7 +105,7 @@ class HurriedPlayer(Player):
         advice, again = f"after {command}, `{shlex.join(refusal.advice)}`", _Refusal.find(error)
         if lost := before - self._stored(host, project):
             self._report(Finding("advice", f"{advice} deletes {sorted(lost)}"))
-        if again and (CONCURRENTLY in self._step or not (again.service or knows_port)):
+        if again and CONCURRENTLY in self._step:
             return error
         if error:
             self._report(Finding("advice", f"{advice} fails: {error}"))
@@ -133,9 +131,11 @@ class HurriedPlayer(Player):
     async def _converge(self, list_checks: Callable[[], Checks], seconds: float) -> None:
         model = self.model
         model.refresh()
+        model.note_change()
         if _SPREADS.search(self._step) or any(data.has_changed for data in model.data):
             self.cluster.wait_connected()
-            await asyncio.sleep(GRACE)
+            model.note_change()
+            await asyncio.sleep(CUT_OFF)
             model.refresh()
         model.note_contacts()
         await super()._converge(list_checks, seconds)
