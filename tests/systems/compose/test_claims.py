@@ -127,6 +127,28 @@ def test_a_service_does_not_split_the_volume_of_another(program: str, joined: li
     stack.run(first, "down --volumes")
 
 
+def test_data_without_a_named_volume_stays_on_one_host(program: str, joined: list[Engine]) -> None:
+    first, second = joined
+    for engine in joined:
+        engine.docker("tag", IMAGE, "keycloak:26")
+    keycloak = IDLE | {"image": "keycloak:26", "command": "sh -c 'sleep infinity' start-dev"}
+    stack = Stack(
+        program,
+        "unnamed",
+        db=mounting("/data"),
+        backup=IDLE | {"volumes_from": ["db:ro"], "profiles": ["backup"]},
+        embedded=keycloak,
+        external=keycloak | {"environment": {"KC_DB": "postgres"}},
+    )
+    stack.start(first, second, "db", "embedded")
+    for service in ("db", "embedded", "backup"):
+        assert f"{service} of unnamed {REFUSED}" in stack.refusal(second, f"up -d --no-deps {service}")
+    stack.run(second, "up -d external")
+    stack.run(first, "up -d backup")
+    for engine in joined:
+        stack.run(engine, "--profile backup down --volumes")
+
+
 def test_claims_end_with_the_volumes_that_can_be_used_again(program: str, joined: list[Engine]) -> None:
     first, second = joined
     stack = Stack(program, "ends", cache=mounting("/data"), db=mounting("data:/data", "./init:/init"))

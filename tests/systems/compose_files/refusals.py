@@ -8,7 +8,7 @@ from pathlib import PurePath
 
 from msgspec import structs
 
-from systems.compose_files.document import Section
+from systems.compose_files.document import Section, as_list, as_mapping
 from systems.compose_files.mounts import mounts_of
 from tulle.core.containers.inventory import ContainerInfo, Runtime, with_data
 from tulle.features.claims.subjects import local_container
@@ -45,6 +45,7 @@ def _container(name: str, service: Section, document: Section) -> LocalContainer
     container = ContainerInfo(
         id=name, runtime=Runtime.DOCKER, image=service.get("image") or "", labels=labels
     )
-    return local_container(
-        with_data(container, mounts, () if "exporter" in container.image else range(1 << 16))
-    )
+    ports = () if "exporter" in container.image else range(1 << 16)
+    settings = [f"{key}={value}" for key, value in as_mapping(service.get("environment")).items()]
+    settings += map(str, (*as_list(service.get("entrypoint")), *as_list(service.get("command"))))
+    return local_container(with_data(container, mounts, ports, settings))

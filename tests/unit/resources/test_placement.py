@@ -253,3 +253,28 @@ def test_connected_hosts_keep_the_promises_for_random_projects() -> None:
                 one.service == each.service and one.is_ready and one not in removed for one in replicas
             ), seed
     assert checked > 150
+
+
+def test_a_service_whose_port_another_project_owns_is_left_out_with_its_sidecars() -> None:
+    services = [
+        Service(name="logger", attached_to=frozenset({"proxy"})),
+        Service(name="proxy", attached_to=frozenset({"web"})),
+        Service(name="web", mounts=DB.mounts, port_refusal="port 443 belongs to blog"),
+        DB,
+    ]
+    result = plan(H1, services, [claim(H1, DB)])
+    assert hosts_of(result) == {"db": "h1", "logger": "", "proxy": "", "web": ""}
+    assert result.warnings == ["web is left out: port 443 belongs to blog"]
+    assert not plan(H2, services, [claim(H1, DB)]).warnings
+    with pytest.raises(UserError, match="cannot start web: port 443"):
+        plan(H1, services, named=["web"])
+
+
+def test_a_service_with_data_says_why_it_does_not_run_on_all_listed_hosts() -> None:
+    def reason(label: str) -> str:
+        return (
+            plan(H1, [Service(name="db", mounts=DB.mounts, label=label)], [claim(H1, DB)]).services[0].reason
+        )
+
+    assert reason("*") == "has its data; on one host only, because it has data and no label tulle.replicated"
+    assert reason("h1") == "has its data"

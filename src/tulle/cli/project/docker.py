@@ -11,6 +11,10 @@ import msgspec
 from tulle.errors import UserError
 from tulle.resources.containers.compose_spec import MountSpec, ServiceSpec
 from tulle.resources.labels import HOSTS, REPLICATED
+from tulle.resources.port_forms import LABEL as PUBLISH
+
+_PLACEMENT_LABELS = HOSTS, REPLICATED, PUBLISH
+"""The labels that the daemon needs to decide where a service runs."""
 
 
 def run(*words: str, check: bool = True, directory: str | None = None) -> subprocess.CompletedProcess[str]:
@@ -186,7 +190,7 @@ class Project(msgspec.Struct, frozen=True):
             ServiceSpec(
                 name=name,
                 image=service.image,
-                labels={key: value for key, value in service.labels.items() if key in (HOSTS, REPLICATED)},
+                labels={key: value for key, value in service.labels.items() if key in _PLACEMENT_LABELS},
                 mounts=[
                     self._mount(each, existing) for each in service.volumes if each.type in ("volume", "bind")
                 ],

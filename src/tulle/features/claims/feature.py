@@ -54,7 +54,7 @@ class Claims(Feature):
         if (blocked := self._blocked(container)) is None:
             return ""
         siblings = self._observer.containers(project)
-        up = "" if self._own.ports.is_blocked(project) else refusals.project_up(container)  # it would fail
+        up = refusals.project_up(container)
         first = refusals.first_step(container, up, [] if up else self._startable(container))
         return refusals.data_elsewhere(container, *blocked, siblings, first, self._ledger)
 

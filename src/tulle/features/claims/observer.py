@@ -178,7 +178,8 @@ class Observer:
             structs.replace(each, has_files=has_files.get(each.source, each.has_files))
             for each in known.mounts
         )
-        return structs.replace(known, mounts=tuple(mounts))
+        siblings = self.projects.get(project, {}).values()
+        return structs.replace(known, mounts=tuple(mounts)).with_borrowed(siblings)
 
     def containers(self, project: str) -> list[LocalContainer]:
         return list(self.projects.get(project, {}).values())

@@ -37,12 +37,6 @@ class PortObserver:
             return []
         return [project for project, ports in self._followed.items() if any(map(port.overlaps, ports))]
 
-    def is_blocked(self, project: str) -> bool:
-        """Whether another project has a port that one of a project's containers requests."""
-        ports = (port for each in self._requested.get(project, {}).values() for port in each)
-        owners = (self._channel.port_owners.blocking(port, project, self._me) for port in ports)
-        return any(owner is not None and owner.project for owner in owners)
-
     def look(self, project: str) -> PortUse:
         own = (claim for claim in self._channel.claims(ClaimKind.PORT, project) if claim.host == self._me)
         claimed = {port for claim in own if (port := port_in(claim.subject))}

@@ -62,7 +62,8 @@ class ClaimStatus:
                 if obstacle is not None and self._runs_nowhere(project, local.service):
                     yield self._refused(project, local, obstacle)
             elif self._may_use_separate_copy(project, local):
-                obstacle = next(owners.foreign_mounts(me, local), None) or self._shared(project, local)
+                foreign = owners.foreign_mounts(me, local.with_borrowed(containers))
+                obstacle = next(foreign, None) or self._shared(project, local)
                 if obstacle is not None:
                     yield self._separate(container, local, obstacle)
 

@@ -49,10 +49,14 @@ def local_container(container: ContainerInfo) -> LocalContainer:
         mounts.append(mount_of(mount, access, service, labels.directory))
     if labels.one_off:  # as a client of its service, it would only get new, empty ones
         mounts = [mount for mount in mounts if mount.volume.storage is not Storage.CONTAINER]
+    mounted = *(container.data or ()), *(container.other_mounts or ())
     return LocalContainer(
         id=container.id,
         subject=subject,
         mounts=tuple(mount for mount in mounts if mount.volume.key or mount.volume.path),
+        anonymous_sources=frozenset(
+            each.path for each in mounted if each.volume and not each.is_named_volume
+        ),
         directory=labels.directory if has_generic_name(container) else "",
         is_one_off=labels.one_off,
         is_replicated=is_replicated,

@@ -22,11 +22,15 @@ from tulle.resources.labels import HOSTS, Labels
 _SOCKET_DIRECTORIES = "/run", "/var/run"
 
 
-def planned_service(spec: ServiceSpec, project: PlacementBody) -> Service:
-    """A service that may have no container yet. Blocking."""
+def planned_container(spec: ServiceSpec, project: PlacementBody) -> ContainerInfo:
+    """The container that Compose would create for a service, with only its labels."""
     labels = Labels(own=spec.labels, project=project.project, service=spec.name, directory=project.directory)
-    mounts = filter(None, map(_data_mount, spec.mounts))
-    container = with_data(ContainerInfo(id=RuntimeId(""), runtime=Runtime.DOCKER, labels=labels), mounts, ())
+    return ContainerInfo(id=RuntimeId(""), runtime=Runtime.DOCKER, labels=labels)
+
+
+def planned_service(spec: ServiceSpec, project: PlacementBody) -> Service:
+    """A service as the Compose file defines it. It may have no container yet. Blocking."""
+    container = with_data(planned_container(spec, project), filter(None, map(_data_mount, spec.mounts)), ())
     # A volume for sockets is often a tmpfs, which is not local data.
     named = [DataMount("", mount.volume, mount.target) for mount in spec.mounts if mount.volume]
     service = _service(container, spec.attached_to, named)

@@ -1,5 +1,7 @@
 """Plugs the placement and the state of Compose services into the daemon."""
 
+from collections.abc import Callable
+
 from msgspec import structs
 
 from tulle.core.containers.inventory import ContainerInfo
@@ -19,15 +21,17 @@ MAX_PROBLEMS = 10
 
 
 class Services(Feature):
-    def __init__(self, core: Core) -> None:
-        self._inventory, self._directory = core.inventory, Directory(core)
+    """``port_refusal`` is the ``refuses_start`` of the published ports."""
+
+    def __init__(self, core: Core, port_refusal: Callable[[ContainerInfo], str]) -> None:
+        self._inventory, self._directory, self._port_refusal = core.inventory, Directory(core), port_refusal
         channel = core.runner.node.containers
         self._pinning = Pinning(self._directory, channel)
         self._singles = SingleServices(self._directory, channel)
         self._status = ServiceStatus(self._directory, channel)
 
     def routes(self) -> Routes:
-        return ServiceRoutes(self._directory, self._inventory, self._singles).routes()
+        return ServiceRoutes(self._directory, self._inventory, self._singles, self._port_refusal).routes()
 
     def refuses_start(self, container: ContainerInfo) -> str:
         return self._pinning.refusal(container)

@@ -1,24 +1,35 @@
 """The HTTP routes of ``tulle project ls``, ``up`` and ``move``."""
 
 import asyncio
+from collections.abc import Callable
 
 from aiohttp import web
+from msgspec import structs
 
 from tulle.api.responses import as_json, read_body
-from tulle.core.containers.inventory import Inventory
+from tulle.core.containers.inventory import ContainerInfo, Inventory
 from tulle.errors import UserError
-from tulle.features.services.compose_model import existing_service, planned_service
+from tulle.features.services.compose_model import existing_service, planned_container, planned_service
 from tulle.features.services.directory import Directory
 from tulle.features.services.status import SingleServices
 from tulle.mesh.peername import format_name
 from tulle.resources.containers.compose_spec import Group, Member, MountedData, PlacementBody
 from tulle.resources.containers.observations import Mount
-from tulle.resources.containers.placement import Cluster, groups, place
+from tulle.resources.containers.placement import Cluster, Service, groups, place
 
 
 class ServiceRoutes:
-    def __init__(self, directory: Directory, inventory: Inventory, singles: SingleServices) -> None:
+    """``port_refusal`` returns why a container must not start because of its published ports, or ""."""
+
+    def __init__(
+        self,
+        directory: Directory,
+        inventory: Inventory,
+        singles: SingleServices,
+        port_refusal: Callable[[ContainerInfo], str],
+    ) -> None:
         self._directory, self._inventory, self._singles = directory, inventory, singles
+        self._port_refusal = port_refusal
 
     def routes(self) -> list[web.RouteDef]:
         return [
@@ -33,7 +44,7 @@ class ServiceRoutes:
     async def placement(self, request: web.Request) -> web.Response:
         body, directory = await read_body(request, PlacementBody), self._directory
         self._require(body.project)
-        services = await asyncio.to_thread(lambda: [planned_service(spec, body) for spec in body.services])
+        services = await self._planned_services(body)
         replicas = await directory.replicas(body.project)
         cluster = Cluster(
             me=directory.me,
@@ -46,6 +57,13 @@ class ServiceRoutes:
         if not body.preview:
             self._singles.placed(body.project, plan.services)
         return as_json(plan)
+
+    async def _planned_services(self, body: PlacementBody) -> list[Service]:
+        services = await asyncio.to_thread(lambda: [planned_service(spec, body) for spec in body.services])
+        return [
+            structs.replace(service, port_refusal=self._port_refusal(planned_container(spec, body)))
+            for service, spec in zip(services, body.services, strict=True)
+        ]
 
     async def group(self, request: web.Request) -> web.Response:
         project, service = request.query.get("project", ""), request.query.get("service", "")

@@ -96,7 +96,7 @@ class _Planner:
             self._accept_losses(claim)
         for container in sorted(self._seen.containers, key=lambda each: (not each.runs, each.id)):
             if container.has_run and container.uses_tulle and not container.is_replicated:
-                self._follow_run(container)
+                self._follow_run(container.with_borrowed(self._seen.containers))
         for claim in self._mine(ClaimKind.DATA):
             self._age_or_end(claim)
         for mark in self._mine(ClaimKind.OUTDATED):

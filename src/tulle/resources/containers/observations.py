@@ -1,6 +1,6 @@
 """What a host sees of one project: the input from which ``claim_plan`` decides its claims."""
 
-from collections.abc import Mapping, Sequence, Set
+from collections.abc import Iterable, Mapping, Sequence, Set
 from enum import Enum, auto
 
 import msgspec
@@ -34,6 +34,8 @@ class LocalContainer(msgspec.Struct, frozen=True, kw_only=True):
     id: str
     subject: str
     mounts: tuple[Mount, ...] = ()
+    anonymous_sources: frozenset[str] = frozenset()
+    """The directories of all anonymous volumes that it mounts, even those that are not among ``mounts``."""
     directory: str = ""
     """The directory of its project, if the project's name is generic and therefore claimed."""
     is_one_off: bool = False
@@ -57,6 +59,20 @@ class LocalContainer(msgspec.Struct, frozen=True, kw_only=True):
     @property
     def written(self) -> list[Mount]:
         return [mount for mount in self.mounts if mount.access is Access.WRITES]
+
+    def with_borrowed(self, siblings: Iterable[LocalContainer]) -> LocalContainer:
+        """The container as a reader of the anonymous volumes that it shares with other services.
+
+        Compose's ``volumes_from`` shares them. An anonymous volume has another name on each host, so it is
+        claimed under the service that writes to it, which only the project's other containers can show.
+        """
+        borrowed = [
+            msgspec.structs.replace(mount, access=Access.READS)
+            for sibling in (siblings if self.anonymous_sources else ())
+            for mount in sibling.written
+            if mount.source in self.anonymous_sources and sibling.service != self.service
+        ]
+        return msgspec.structs.replace(self, mounts=(*self.mounts, *borrowed)) if borrowed else self
 
 
 class Directory(msgspec.Struct, frozen=True):

@@ -28,7 +28,7 @@ from tulle.resources.containers.host_label import is_listed, names_in
 from tulle.resources.containers.observations import Access, LocalContainer, Mount
 from tulle.resources.containers.record import Claim, ClaimKind, Storage
 from tulle.resources.containers.replicas import Host, Replica
-from tulle.resources.labels import HOSTS
+from tulle.resources.labels import HOSTS, REPLICATED
 
 
 class Service(msgspec.Struct, frozen=True, kw_only=True):
@@ -48,6 +48,8 @@ class Service(msgspec.Struct, frozen=True, kw_only=True):
     """The services that must have finished before it starts."""
     store_directories: frozenset[str] = frozenset()
     """The sources of the bind mounts in which a data store has its data."""
+    port_refusal: str = ""
+    """The error with which this host would refuse its start, if another project owns its published port."""
 
     @property
     def written(self) -> list[Mount]:
@@ -70,7 +72,7 @@ class Rule(StrEnum):
     STAYS = "stays"
     NEW = "new"
     UNDECIDED = "undecided"
-    """It is left out, because only a user can say which data it should use."""
+    """It is left out, because only a user can say which data it should use, or which project gets a port."""
 
 
 class Placement(msgspec.Struct, frozen=True, kw_only=True):
@@ -162,7 +164,8 @@ class _Planner:
                 raise self._contradiction(service, decision.hosts)
         free = self._without_owner(group, allowed, bool(labelled))
         decided = {name: decision or free for name, decision in by_data.items()}
-        return decided | self._refused_here(group, decided)
+        decided |= self._refused_here(group, decided)
+        return decided | self._without_port(group, decided)
 
     # -- rule 1 ----------------------------------------------------------------------------------------------
 
@@ -218,6 +221,24 @@ class _Planner:
                 decision = self._undecided(f"{obstacle.mount.volume.shown} {state}", container.service)
                 return {one.name: decision for one in here if not self._owners.is_owner(self._me, one.name)}
         return {}
+
+    def _without_port(self, group: Sequence[Service], decided: dict[str, _Decision]) -> dict[str, _Decision]:
+        """Leave out the services whose published port belongs to another project, and their sidecars.
+
+        Compose would remove the old container of such a service, and then stop at the refusal of the new one.
+        """
+        here = [service for service in group if self._me in decided[service.name].hosts]
+        left_out: dict[str, _Decision] = {}
+        for service in (service for service in here if service.port_refusal):
+            if service.name in self._named:
+                raise UserError(f"cannot start {service.name}: {service.port_refusal}", 409)
+            self.warnings.append(f"{service.name} is left out: {service.port_refusal}")
+            left_out[service.name] = _Decision(set(), Rule.UNDECIDED, "another project has its port")
+        for _ in here if left_out else ():  # each round adds the sidecars of the previous round's services
+            for service in here:
+                if needed := service.attached_to & left_out.keys():
+                    left_out.setdefault(service.name, _Decision(set(), Rule.UNDECIDED, f"with {min(needed)}"))
+        return left_out
 
     def _undecided(self, facts: str, service: str) -> _Decision:
         command = f"tulle project claim {shell_word(self._cluster.project)} {shell_word(service)}"
@@ -286,6 +307,9 @@ class _Planner:
         notes = [decision.reason.removesuffix(f" of {service.name}")]
         if decision.rule in (Rule.STAYS, Rule.NAMED) and len(decision.hosts) > 1:
             notes.append(f"on several hosts without the label {HOSTS}")
+        listed = [host for host in self._hosts.values() if is_listed(host.name, service.label or "")]
+        if service.written and len(decision.hosts) == 1 < len(listed):
+            notes.append(f"on one host only, because it has data and no label {REPLICATED}")
         if decision.rule is Rule.NEW and self._me not in decision.hosts:
             notes.append("run this command there")
         if absent := self._names(host for host in decision.hosts if not self._hosts[host].connected):

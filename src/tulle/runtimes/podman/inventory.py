@@ -367,7 +367,8 @@ def _describe(database: Database, config: Config) -> ContainerInfo:
             is_read_only = "ro" in (used.options or ())
             mounted = DataMount(volume.mount_point, used.name, used.destination, is_read_only=is_read_only)
             mounts += filter(None, [volume_mount(mounted, volume.driver, volume.options or {})])
-    return with_data(container, mounts, ports)
+    process = config.spec.process
+    return with_data(container, mounts, ports, (*(process.env or ()), *(process.args or ())))
 
 
 def _mapped_ports(config: Config, with_loopback: bool) -> PortRanges:

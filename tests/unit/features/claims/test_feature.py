@@ -23,7 +23,8 @@ from tulle.host.containers.local_data import DataMount
 from tulle.node.hosts import Role
 from tulle.problems import Code
 from tulle.resources.containers import claim_plan
-from tulle.resources.containers.record import Claim, ClaimKind, ContainerRecord
+from tulle.resources.containers.claims import with_volumes
+from tulle.resources.containers.record import Claim, ClaimKind, ContainerRecord, Storage, Volume
 from tulle.resources.labels import PROJECT, REPLICATED
 
 DB = claim_on("db", "data", tenure=5)
@@ -98,9 +99,6 @@ async def test_the_first_command_works_in_any_directory_and_adds_no_override_fil
     (compose := site.directory / "compose.yaml").touch()
     db = site.container("db", "data:/data", labels={f"{PROJECT}.config_files": str(compose)})
     assert first_command(await site.create(db)) == f"tulle project up -p shop -f {compose}"
-    site.hear(Claim(kind=ClaimKind.PORT, project="blog", subject="443/tcp"))
-    await site.create(site.container("web", labels={"tulle.publish": "443"}))
-    assert "tulle project up" not in await site.create(db), "it would fail at the port"
 
 
 async def test_names_in_commands_are_quoted_for_the_shell(site: Site) -> None:
@@ -122,6 +120,22 @@ async def test_a_one_off_backup_with_its_own_directory_does_not_read_the_copy_of
     refusal = await site.create(structs.replace(job, id="next"))
     assert "has its data on h2 (the volume data)" in refusal
     assert "`tulle project claim shop backup` there" in refusal
+
+
+@pytest.mark.parametrize("options", ["", ":ro"])
+@pytest.mark.parametrize("is_one_off", [False, True])
+async def test_volumes_from_shares_the_fate_of_an_anonymous_volume(
+    site: Site, options: str, is_one_off: bool
+) -> None:
+    mount = f"{'a' * 64}:/data"
+    labels = {"com.docker.compose.oneoff": str(is_one_off)}
+    site.hear(with_volumes(DB, [Volume(storage=Storage.CONTAINER, key="db:/data", shown="/data")]))
+    await site.create(site.container("db", mount))
+    backup = site.container("backup", mount + options, labels=labels)
+    assert "has its data on h2" in await site.create(backup)
+    assert not await site.create(site.container("other", f"{'b' * 64}:/data{options}"))
+    await site.run(backup)
+    assert (site.rig.record(backup.id).is_second_copy, site.own()) == (True, [])
 
 
 async def test_a_hook_starts_like_its_service_and_an_exited_job_is_reported(site: Site) -> None:

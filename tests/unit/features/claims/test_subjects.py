@@ -41,6 +41,8 @@ def test_a_directory_is_known_by_its_path_in_the_project(written: str, read: str
         ("redis:8", 6379, "", True),
         ("registry.example:5000/bitnami/valkey@sha256:00", 6379, "", True),
         ("postgres:18", 5432, "/tmp", True),
+        ("mcr.microsoft.com/mssql/server:2022-latest", 1433, "", True),
+        ("percona/pgbouncer", 3306, "", False),
         ("edoburu/pgbouncer", 5432, "", False),
         ("oliver006/redis_exporter", 9121, "", False),
         ("shop:redis", 6379, "", False),
@@ -52,6 +54,24 @@ def test_what_is_data(image: str, port: int, target: str, has_data: bool) -> Non
     mounts = [DataMount("/missing/volume", "data", target)] if target else []
     container = with_data(service("db-1", image=image), mounts, [port])
     assert bool(local_container(container).written) is has_data
+
+
+@pytest.mark.parametrize(
+    ("settings", "has_data"),
+    [
+        ("start-dev", True),
+        ("KC_DB=dev-mem KC_DB_USERNAME=me start --import-realm", True),
+        ("KC_DB= start-dev --db dev-file", True),
+        ("KC_DB=postgres start-dev", False),
+        ("start --db mysql", False),
+        ("start --db=mysql", False),
+        ("start --optimized", False),
+        ("export --dir /tmp", False),
+    ],
+)
+def test_keycloak_has_data_unless_its_database_is_external(settings: str, has_data: bool) -> None:
+    keycloak = service("auth-1", image="quay.io/keycloak/keycloak:26.0")
+    assert bool(local_container(with_data(keycloak, [], [8080], settings.split())).written) is has_data
 
 
 def test_a_one_off_client_of_a_data_store_has_no_data() -> None:
