@@ -117,7 +117,7 @@ def test_each_label_is_in_effect_or_reported(
     if merged.keys() & {ALLOW, *MISSPELT_ALLOW}:
         assert policy.access is Access.BY_RULES, "policy fails closed"
     if not image_exists:
-        assert not any([backend.claims, site.labelled, policy.rules])
+        assert not any([backend.requests, site.labelled, policy.rules])
         assert general or site.unreachable
         return
     for key, value in merged.items():
@@ -127,7 +127,7 @@ def test_each_label_is_in_effect_or_reported(
         elif key == ALLOW and endpoints:
             assert policy.rules == () if policy.problem else policy.rules == parse_rules(value)
         elif key == PUBLISH and endpoints:
-            assert backend.unapplied or (backend.claims and value not in ("22", "443-445", "6783", "80;81"))
+            assert backend.unapplied or (backend.requests and value not in ("22", "443-445", "6783", "80;81"))
         elif key == REPLICATED and endpoints:
             assert replicas or value.strip().lower() in ("true", "false", "yes", "no", "on", "off", "0", "1")
         else:

@@ -58,7 +58,7 @@ def _changed(container: Container) -> Iterator[PurePath]:
 
 
 def _has_content(container: Container, path: PurePath) -> bool:
-    """Whether it is a file that is not empty. ``docker diff`` does not tell files from directories."""
+    """Whether a path is a file that is not empty. ``docker diff`` does not tell files from directories."""
     words = "docker", "cp", f"{container.id}:{path}", "-"
     with subprocess.Popen(words, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL) as process:
         try:

@@ -1,4 +1,7 @@
-"""Runs the ``docker`` command and Compose. Only Compose reads Compose files."""
+"""Runs the ``docker`` command and Compose, and has the types of their output.
+
+tulle never parses a Compose file itself, but reads the output of ``docker compose config``.
+"""
 
 import shutil
 import subprocess
@@ -41,7 +44,7 @@ def inspect[Found](kind: str, names: Sequence[str], shape: type[Found]) -> list[
 
 
 def require_local_engine() -> None:
-    """The daemon's decisions are about this host, so Compose must not act on another."""
+    """Raise UserError if ``docker`` uses a remote engine, because the daemon decides only for this host."""
     address = run("docker", "context", "inspect", "--format", "{{.Endpoints.docker.Host}}").stdout.strip()
     if not address.startswith("unix://"):
         raise UserError(
@@ -52,7 +55,7 @@ def require_local_engine() -> None:
 
 @cache
 def compose_command() -> tuple[str, ...]:
-    """Compose 1, which Debian 12 has, cannot print a project as JSON."""
+    """The command that runs Compose 2 or later. Compose 1, which Debian 12 has, cannot print JSON."""
     state = "is missing"
     for words in (("docker", "compose"), ("docker-compose",)):
         if shutil.which(words[0]) and not (done := run(*words, "version", "--short", check=False)).returncode:

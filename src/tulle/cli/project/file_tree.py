@@ -20,7 +20,7 @@ BLOCK = 1 << 20
 SYNC_INTERVAL = 1.0
 _ZEROS = bytes(BLOCK)
 _HOST_SPECIFIC = "security.selinux"
-"""The target's policy and Docker label the files there."""
+"""This attribute is not copied, because the target's SELinux policy and Docker label the files there."""
 _TAR_OPTIONS = (
     "--numeric-owner",
     "--acls",
@@ -53,7 +53,8 @@ def size(root: str) -> int:
 
 
 def stamp(roots: Iterable[str]) -> str:
-    """Differs after any write below these directories, because no process can set a file's ctime."""
+    """A hash of the metadata below these directories. Any write changes it, because no process can set a
+    file's ctime."""
     result = hashlib.sha256()
     for root in roots:
         for path, status in entries(root):
@@ -62,7 +63,7 @@ def stamp(roots: Iterable[str]) -> str:
 
 
 def digest(root: str) -> str:
-    """Equal for a directory and its exact copy: in content, owners, modes, times, links and attributes."""
+    """A hash by which a copy is verified. It covers content, owners, modes, times, links and attributes."""
     result, first_names = hashlib.sha256(), dict[tuple[int, int], str]()
     for path, status in entries(root):
         full = os.path.join(root, path)
@@ -120,7 +121,7 @@ def pack(root: str) -> Iterator[bytes]:
 
 
 def unpack(root: str, archive: Iterable[bytes]) -> None:
-    """Raises UserError."""
+    """Extract a tar archive into a directory. Raises UserError."""
     options = "--extract", "--same-owner", "--same-permissions", "--warning=no-timestamp"
     # After a broken pipe, tar has exited, and says why.
     with _syncing(root), _tar(root, *options) as (pipe, _), suppress(BrokenPipeError):

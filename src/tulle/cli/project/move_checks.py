@@ -46,7 +46,8 @@ class _Image(msgspec.Struct, frozen=True, rename="pascal"):
 
 
 def check_ownership(members: Sequence[Member]) -> None:
-    """A service with its own data may also mount a stale copy of a volume that is in use on another host."""
+    """Refuse to move a service that also writes to a separate copy of another host's volume. That copy is
+    stale, and the move must not make it the real one."""
     for member in members:
         for mount in member.mounts:
             if mount.is_written and mount.is_foreign:
@@ -57,6 +58,7 @@ def check_ownership(members: Sequence[Member]) -> None:
 
 
 def survey_source(project: str, members: Sequence[Member]) -> Source:
+    """Find what must be copied for ``members``, the containers that move, and check that it can be."""
     containers = {
         each.id: each for each in docker.inspect("container", [each.id for each in members], Container)
     }
@@ -111,7 +113,10 @@ def survey_source(project: str, members: Sequence[Member]) -> Source:
 
 
 def check_anonymous_volumes(members: Sequence[Member]) -> None:
-    """Only an empty one may stay behind, as that of a backup sidecar with the database's image."""
+    """Refuse data that is in an anonymous volume or in a data store's container, because it cannot be copied.
+
+    An empty anonymous volume may stay behind. A backup sidecar with the database's image has such a volume.
+    """
     for member in members:
         for mount in member.mounts:
             is_anonymous = mount.is_written and mount.volume.storage is Storage.CONTAINER
@@ -124,7 +129,7 @@ def check_anonymous_volumes(members: Sequence[Member]) -> None:
 
 
 def _item(service: str, mount: MountedData, location: Location) -> Item | None:
-    """None for an anonymous volume, which is not copied."""
+    """What to copy for a writable mount; None for an anonymous volume, which is not copied."""
     volume = mount.volume
     if volume.storage is Storage.NAMED:
         return Item(volume=volume.key)
@@ -164,6 +169,7 @@ def _existing(container: Container, location: Location) -> Service:
 
 
 def _location_of(container: Container) -> Location:
+    """Where a container's project is, from the labels that Compose has set."""
     directory = container.label(f"{PROJECT}.working_dir")
     files, env_files = (
         [_relative(path, directory) for path in container.label(f"{PROJECT}.{key}").split(",") if path]
@@ -179,6 +185,7 @@ def _location_of(container: Container) -> Location:
 
 
 def survey_target(source: Source, directory: str) -> Target:
+    """Read how the target's Compose file defines the moving services. ``directory`` is the user's option."""
     project = source.location.project
     filters = f"--filter=label={PROJECT}={project}", f"--filter=label={SERVICE}"
     own = docker.inspect(
@@ -224,6 +231,7 @@ def survey_target(source: Source, directory: str) -> Target:
 
 
 def check_destinations(source: Source, location: Location, paths: Sequence[str]) -> None:
+    """Check that the target's ``paths`` for the items are unused, are plain directories, and have space."""
     if running := [user for user in users_of(paths) if user.state.running]:
         raise UserError(f"{running[0].shown} uses the data that would be replaced; stop that container")
     if foreign := [user for user in users_of(paths) if user.label(PROJECT) != location.project]:

@@ -26,7 +26,11 @@ _INCOMING = ".tulle-incoming-"
 
 
 class MoveHost:
-    """All methods raise UserError or OSError. ``enter`` comes first, and then a survey."""
+    """The steps of a move on the source or on the target. ``move_steps.Move`` calls them in their order.
+
+    Call ``enter`` first, and then ``survey_source`` or ``survey_target``, which find the *items*: the volumes
+    and directories to copy. All methods raise UserError or OSError.
+    """
 
     def __init__(self, client: Client, state_dir: str) -> None:
         self._client, self._moves = client, Path(state_dir, "moves")
@@ -37,11 +41,13 @@ class MoveHost:
         self._paths: list[str] = []
         """Where this host has each item."""
         self._staged: list[str] = []
+        """On the target: the temporary directory into which each item is copied."""
         self._images: list[str] = []
-        """They have the files of the removed containers."""
+        """On the source: the images that keep the files of the removed containers."""
 
     def enter(self, project: str, service: str) -> Group:
-        """Exclude other moves of the project until this process exits."""
+        """Check this host's tools, exclude other moves of the project until this process exits, and return
+        the ``group``."""
         if os.geteuid():
             raise UserError("only root can read and write volumes; run this command as root")
         docker.require_local_engine()
@@ -59,6 +65,7 @@ class MoveHost:
         return group
 
     def group(self) -> Group:
+        """Ask the daemon for this host's containers that move with the service, and for the owners."""
         response = self._client.get("services", "group", project=self._project, service=self._service)
         return msgspec.json.decode(response, type=Group)
 
@@ -80,7 +87,7 @@ class MoveHost:
         self._paths = move_checks.paths_of(source.items, location)
 
     def check_destinations(self, source: Source) -> None:
-        self.discard()  # it may take the space that is needed
+        self.discard()  # an earlier, incomplete copy may take the space that is needed
         move_checks.check_destinations(source, self._location, self._paths)
 
     def contents(self, paths: list[str]) -> list[str]:
@@ -115,7 +122,8 @@ class MoveHost:
             docker.run("docker", "stop", container)
 
     def check_stopped(self) -> None:
-        """Redis may write its first snapshot only when it stops."""
+        """Check the anonymous volumes again, because Redis may write its first snapshot only when it
+        stops."""
         move_checks.check_anonymous_volumes(self.group().members)
 
     def start_again(self, containers: list[str]) -> None:
@@ -124,7 +132,7 @@ class MoveHost:
             docker.run("docker", "start", container.id)
 
     def start(self, inactive: list[str]) -> None:
-        """The ``inactive`` services get a container, but do not start."""
+        """Start the services on the target. The ``inactive`` services get a container, but do not start."""
         up = *move_checks.compose_words(self._location), "up", "--no-deps", "--no-build", "--pull", "never"
         active = [name for name in self._services if name not in inactive]
         for option, services in (("-d", active), ("--no-start", inactive)):
@@ -132,14 +140,15 @@ class MoveHost:
                 docker.run(*up, option, *services, directory=self._location.directory)
 
     def remove_containers(self) -> None:
-        """Otherwise a restart policy could start them with the outdated copy. Their volumes stay, and their
-        other files stay in images."""
+        """Remove the source's containers, which a restart policy could start with the outdated copy. Their
+        volumes stay, and their other files are saved in images."""
         if containers := self._containers():
             self._images = list(filter(None, map(container_files.preserve, containers)))
             docker.run("docker", "rm", *(container.id for container in containers))
 
     def stamp(self) -> str:
-        """Differs after a container has used the data, or after any write. Empty while it is in use."""
+        """A text that changes whenever a container starts with the data, or any process writes to it. It is
+        empty while the data is in use."""
         users = move_checks.users_of(self._paths)
         if any(container.state.running for container in users):
             return ""
@@ -150,6 +159,7 @@ class MoveHost:
         return f"{files} {max((each.state.started_at for each in users if each.state.has_run), default='')}"
 
     def users(self) -> list[str]:
+        """The names of the running containers that mount the data."""
         return [each.shown for each in move_checks.users_of(self._paths) if each.state.running]
 
     # -- the copy --------------------------------------------------------------------------------------------
@@ -184,14 +194,14 @@ class MoveHost:
         file_tree.unpack(self._staged[index], archive)
 
     def digests(self) -> list[str]:
-        """Of the items on the source. Empty if a file is deleted during the scan."""
+        """The digest of each item on the source. Empty if a file is deleted during the scan."""
         try:
             return list(map(file_tree.digest, self._paths))
         except FileNotFoundError:
             return []
 
     def staged_digests(self) -> list[str]:
-        """Of the copies on the target, which are on the disk afterwards."""
+        """The digest of each copy on the target. It also waits until the copies are on the disk."""
         with ThreadPoolExecutor() as pool:
             synced = pool.map(file_tree.sync, self._staged)
             digests = list(map(file_tree.digest, self._staged))
@@ -250,7 +260,11 @@ def _content(path: str) -> str:
 
 
 def _set_aside(item: Item, path: str) -> str:
-    """A volume's old files get a volume of their own, because Docker would delete them beside ``_data``."""
+    """Rename the target's old files, and return a line that says how to delete them.
+
+    A volume's old files move into a new volume. In a directory beside its ``_data``, Docker would delete them
+    together with the volume.
+    """
     suffix = f".old-{time.strftime('%Y%m%d-%H%M%S')}-{secrets.token_hex(2)}"
     volume, aside = item.volume and item.volume + suffix, path + suffix
     if volume:

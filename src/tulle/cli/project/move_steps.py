@@ -1,10 +1,10 @@
 """The order of the steps of ``project move``, which keeps the data safe from a kill at any point.
 
-1. Check both hosts, stop the services, and take a *stamp* of the source's data.
+1. Check both hosts, stop the services, and take a *stamp* of the source's data, which any later use changes.
 2. Copy into new directories on the target, verify them, and rename them into place.
-3. Store both hosts' stamps in a *journal* on the source, and move the claim if its stamp is unchanged.
-4. When the source knows of the claim, and so refuses starts, compare its stamp once more. If a container has
-   slipped in, give the claim back and begin again. Otherwise mark the journal as settled.
+3. Store both hosts' stamps in a *journal* on the source. Move the claim if the source's stamp is unchanged.
+4. Once the source knows of the claim, and so refuses starts, compare its stamp again. If a container has used
+   the data meanwhile, give the claim back and begin again. Otherwise mark the journal as *settled*.
 5. Start the services on the target, and remove the source's containers and the journal.
 
 The claim alone says which copy is the real one. While the source has it, a repeated command begins at step 1.
@@ -44,9 +44,11 @@ def container_files_refusal(files: dict[str, list[str]]) -> UserError:
 
 
 class Move:
-    """Creating it checks both hosts, and changes nothing. ``show`` prints a line about the progress.
+    """One move of a service and its group. The constructor and ``check`` only examine the hosts; ``run``
+    moves.
 
-    ``leaves_files``: the services may move without any files that are only in their containers.
+    ``show`` prints a line about the progress. ``leaves_files``: the services may move even if that leaves
+    files behind that are only in their containers.
     """
 
     def __init__(
@@ -101,11 +103,16 @@ class Move:
         self.container_files: dict[str, list[str]] = {}
         """The files that ``check`` has found in each container. ``run`` leaves them, but refuses others."""
         self.set_aside: list[str] = []
+        """A line for the user about each old copy on the target that was renamed."""
         self.stopped: list[str] = []
         """The containers that this command has stopped."""
 
     def check(self, directory: str, copy_image: str) -> str:
-        """Returns Compose's warnings about the target's project. See ``move_checks`` for the arguments."""
+        """Raise UserError if the move would fail or lose data. Returns Compose's warnings on the target.
+
+        ``directory``: the project's path on the target, or "". ``copy_image``: the command to recommend for
+        a missing image, with braces for the image's name.
+        """
         self.leaving = leaving = self.source.call(MoveHost.survey_source)
         if leaving.items and not self._claimed:
             raise UserError(
@@ -141,7 +148,8 @@ class Move:
         return {} if self._leaves_files else self.source.call(MoveHost.container_files, self.container_files)
 
     def _compare_files(self) -> None:
-        """A single file, or a directory such as /etc/letsencrypt, is not claimed, but may be data."""
+        """Refuse if a writable mount that is not copied differs on the target. A single file, or a system
+        directory such as /etc/letsencrypt, is not claimed, but may still be data."""
         paths = move_checks.uncopied_paths(self.leaving, self.leaving.services, read_only=False)
         ours, theirs = (side.call(MoveHost.contents, paths) for side in (self.source, self.target))
         for path, content, copy in zip(paths, ours, theirs, strict=True):
@@ -212,7 +220,7 @@ class Move:
                 shown_at = now
 
     def _hand_over(self, journal: Journal) -> None:
-        """Step 3."""
+        """Step 3: store the journal, and move the claim unless the source's data was used."""
         self.source.call(MoveHost.write_journal, journal)
         if self.source.call(MoveHost.stamp) == journal.source:
             self.has_moved = True
@@ -221,7 +229,7 @@ class Move:
             self._claim(self.target, self.source)
 
     def _is_settled(self) -> bool:
-        """Step 4. False if the source has the claim again."""
+        """Step 4: confirm that the target has the latest data. False if the claim went back to the source."""
         source, target = self.source, self.target
         if (journal := source.call(MoveHost.journal)) is None:
             raise Undecided(

@@ -6,7 +6,8 @@ from tulle.resources.containers.compose_spec import MountSpec
 
 
 class Item(msgspec.Struct, frozen=True, kw_only=True):
-    """A named ``volume``, or else a ``directory`` relative to the project. ``labels`` are the volume's."""
+    """One thing to copy: a named ``volume`` with its ``labels``, or else a ``directory`` relative to the
+    project. ``size`` is in bytes."""
 
     volume: str = ""
     directory: str = ""
@@ -28,7 +29,8 @@ class Location(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Image(msgspec.Struct, frozen=True, kw_only=True):
-    """``content`` identifies it across image stores: containerd's has other IDs than the classic one."""
+    """A service's image on one host. ``id`` is empty if it is missing. ``content`` is its creation time and
+    layers, which identify it even though containerd's image store has other IDs than the classic store."""
 
     name: str
     id: str = ""
@@ -67,8 +69,11 @@ class Target(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Journal(msgspec.Struct, frozen=True):
-    """Stored on the source from the copy's end to the move's end: each host's stamp, when both had the same
-    data. ``is_settled``: the source's data was still unchanged when it knew of the target's claim."""
+    """Lets a repeated command finish an interrupted move. The source stores it once the copy is complete.
+
+    ``source`` and ``target`` are the hosts' stamps (``MoveHost.stamp``) from when both had the same data.
+    ``is_settled``: the source's data was still unchanged when the source knew of the target's claim.
+    """
 
     source: str
     target: str

@@ -67,6 +67,8 @@ class HostError(UserError):
 
 
 class RemoteSide(Side):
+    """The other host, whose ``MoveHost`` runs in the helper at the end of these streams."""
+
     def __init__(self, name: str, incoming: IO[bytes], outgoing: IO[bytes]) -> None:
         self.name, self._incoming, self._outgoing = name, incoming, outgoing
         self._is_busy = False
@@ -166,6 +168,7 @@ class Connection(SshShell):
 
     @contextmanager
     def helper(self) -> Generator[Side]:
+        """Start a helper on the other host, and check that it has this version of tulle."""
         options: Any = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, **self._process_options()}
         words = self._command_line("tulle move-helper")
         with tempfile.TemporaryFile() as errors:

@@ -24,6 +24,7 @@ _GLOBAL_WITH_VALUE = (
     *("--ansi", "--parallel", "--progress"),
 )
 _GLOBAL = (*_GLOBAL_WITH_VALUE, "--all-resources", "--compatibility")
+"""The options that Compose expects before ``up``."""
 _WITH_VALUE = (
     *_GLOBAL_WITH_VALUE,
     *(
@@ -38,12 +39,16 @@ _WITH_VALUE = (
     ),
 )
 _DELETING = "-y", "--yes", "-V", "--renew-anon-volumes"
-"""With these, Compose deletes a changed volume, or abandons an anonymous one."""
+"""With these options, Compose deletes a changed volume, or abandons an anonymous one."""
 _FILE_NAMES = "compose.yaml", "compose.yml", "docker-compose.yaml", "docker-compose.yml"
 
 
 class Arguments(NamedTuple):
-    """Compose's arguments in any order, sorted into what precedes ``up``, what follows it, and services."""
+    """The user's arguments for Compose, which may come in any order.
+
+    ``common`` are the options that must precede ``up``, and ``options`` those that follow it. Each option is
+    its name, and its value if it has one.
+    """
 
     common: list[tuple[str, ...]]
     options: list[tuple[str, ...]]
@@ -77,7 +82,8 @@ class Arguments(NamedTuple):
         return [*docker.compose_command(), *(word for option in self.common for word in _words(option))]
 
     def up(self, services: Sequence[str]) -> list[str]:
-        """Compose fails if ``--scale`` is about a service that is left out."""
+        """The Compose command that starts only these services. It omits ``--scale`` for other services,
+        because Compose would fail."""
         kept = (
             each for each in self.options if each[0] != "--scale" or each[1].partition("=")[0] in services
         )
@@ -214,7 +220,10 @@ def _show(plan: Plan, unscaled: Sequence[str], command: Sequence[str], dry_run: 
 
 
 def _remove_replaced(session: Session, body: PlacementBody, selected: Sequence[str]) -> list[str]:
-    """Asks again, because the other host's replica may have failed while Compose ran."""
+    """Stop and remove the containers that belong on another host. Returns the names of the removed ones.
+
+    It asks the daemon again, because the other host's replica may have failed while Compose ran.
+    """
     replicas = _placement(session, msgspec.structs.replace(body, preview=True), selected).remove
     removed = []
     for replica in replicas:

@@ -1,4 +1,8 @@
-"""Carries out ``tulle project ls``, ``claim`` and ``release``. None of them needs another host."""
+"""Carries out ``tulle project ls``, ``claim`` and ``release`` in the daemon.
+
+The commands only read and write this host's copy of the gossiped claims, so they work while other hosts are
+off.
+"""
 
 from collections.abc import Iterable, Sequence
 
@@ -24,10 +28,13 @@ from tulle.text import some_of
 
 
 class ClaimReport(msgspec.Struct, frozen=True):
-    """One claim that is in effect. ``service`` is "" unless it is on data. ``detail``: the mounts, the
-    project's directory, or the published port. ``reachable``: whether the ``host`` is. ``lost``: the host has
-    left the cluster with the data. ``needed``: this host has the data, and other hosts have the project, so
-    the data would be lost if this host left."""
+    """One claim that is in effect, for the HTTP API.
+
+    ``service`` is "" unless the claim is on data. ``detail``: the mounts, the project's directory, or the
+    published port. ``reachable``: whether the claim's ``host`` is reachable. ``lost``: that host has left the
+    cluster with the data. ``needed``: this host has the data, and other hosts have the project, so the data
+    would be lost if this host left.
+    """
 
     kind: ClaimKind
     project: str
@@ -40,7 +47,7 @@ class ClaimReport(msgspec.Struct, frozen=True):
 
 
 class Takeover(msgspec.Struct, frozen=True):
-    """The result of a move. ``previous``: the claims of other hosts or projects that it has ended.
+    """The result of ``project claim``. ``previous``: the claims of other hosts or projects that it has ended.
 
     ``readers``: other services that run on those hosts, and mount what has moved. ``empty``: the services
     that ran elsewhere, and have no files here.
@@ -53,17 +60,20 @@ class Takeover(msgspec.Struct, frozen=True):
 
 
 class Release(msgspec.Struct, frozen=True):
+    """The result of ``project release``: the claims that it has ended."""
+
     released: list[ClaimReport]
 
 
 class ProjectCommands:
-    """Its commands raise UserError and StorageError, and then change nothing."""
+    """The three commands. If one raises UserError or StorageError, it has changed nothing."""
 
     def __init__(self, runner: NodeRunner, ledger: Ledger, observer: Observer, own: OwnClaims) -> None:
         self._runner, self._channel = runner, runner.node.containers
         self._ledger, self._observer, self._own, self._me = ledger, observer, own, ledger.me
 
     def reports(self) -> list[ClaimReport]:
+        """All claims in effect: each project's name and data, and then the published ports."""
         reports: list[ClaimReport] = []
         for project in self._ledger.projects(ClaimKind.DATA, ClaimKind.LOST, ClaimKind.PROJECT):
             owners = self._ledger.of(project)
@@ -91,14 +101,13 @@ class ProjectCommands:
         self, project: str, services: Sequence[str], ports: Sequence[Port] = (), is_preview: bool = False
     ) -> Takeover:
         """Move these services here, give these published ports to the project, and accept the project's name
-        on this host."""
+        on this host. With ``is_preview``, only return what would happen."""
         self._require_permanent()
         seen = await self._observer.look(project, self._ledger.of(project).claims)
         owners, claims = self._ledger.of(project), list[Claim]()
         for service in services:
-            if not (
-                moved := takeover(owners, self._me, project, service, self._observer.containers(project))
-            ):
+            moved = takeover(owners, self._me, project, service, self._observer.containers(project))
+            if not moved:
                 raise UserError(self._explain_no_data(project, service), 404)
             claims += moved
         replaced = self._replaced(claims)
@@ -127,7 +136,7 @@ class ProjectCommands:
         return result
 
     def _readers(self, losers: Sequence[Claim]) -> set[str]:
-        """The services without a claim that run with a volume of these claims, each with its host."""
+        """The running services that only read a volume of these claims, each like "backup on h1"."""
         services = {claim.service for claim in losers}
         return {
             f"{record.service} on {self._ledger.host_name(claim)}"
@@ -154,7 +163,7 @@ class ProjectCommands:
     # -- release ---------------------------------------------------------------------------------------------
 
     async def release(self, project: str, services: Sequence[str], ports: Sequence[Port] = ()) -> Release:
-        """End the claims on these services and ports, or without either those on the project's name."""
+        """End the claims on these services and ports. If neither is given, end the claims on the name."""
         self._require_permanent()
         owners, released, endings = self._ledger.of(project), list[Claim](), list[Claim]()
         for service in services:
@@ -165,11 +174,8 @@ class ProjectCommands:
             released += filter(owners.standing.__contains__, claims)
             endings += [ending(claim) for claim in claims if claim not in owners.standing]
         for port in ports:
-            if not (
-                claims := [
-                    each for each in self._channel.port_owners.claims_on(port) if each.project == project
-                ]
-            ):
+            claims = [each for each in self._channel.port_owners.claims_on(port) if each.project == project]
+            if not claims:
                 raise UserError(f"{project[:80]} has no claim on port {port}; see `tulle project ls`", 404)
             released += claims
         if not services and not ports:
@@ -215,12 +221,13 @@ class ProjectCommands:
         return [each for each in running if claim.service in ("", each.service)]
 
     def _replaced(self, claims: Iterable[Claim]) -> list[Claim]:
-        """This host's claims with the keys of these."""
+        """This host's present claims that writing these ``claims`` would overwrite."""
         keys = {claim.key for claim in claims}
         known = (claim for _, project, _ in keys for claim in self._ledger.of(project).claims)
         return list({claim for claim in known if claim.host == self._me and claim.key in keys})
 
     async def _write(self, claims: Sequence[Claim]) -> None:
+        """Store and gossip these claims, and wait for the next plan. After an error, restore the old ones."""
         before = self._replaced(claims)
         self._runner.node.raise_unsaved()
         try:
@@ -238,8 +245,10 @@ class ProjectCommands:
 
 
 def _has_files(seen: Observations, claim: Claim) -> bool:
-    """Whether this host has files of another host's claim. Users copy directories with settings to each host,
-    so only the named volumes decide if there are any."""
+    """Whether this host has files in the volumes of another host's claim.
+
+    Users copy directories with settings to each host. So if the claim has named volumes, only those count.
+    """
     volumes = [each for each in volumes_of(claim) if each.storage is Storage.NAMED] or volumes_of(claim)
     mounts = *seen.volumes, *(mount for container in seen.containers for mount in container.written)
     filled = {path for path, directory in seen.directories.items() if directory.has_files}
@@ -247,8 +256,7 @@ def _has_files(seen: Observations, claim: Claim) -> bool:
 
 
 def _publishes(record: ContainerRecord, claim: Claim) -> bool:
-    claimed, ports = (
-        port_in(claim.subject),
-        (port_in(each.port) for at in record.endpoints for each in at.ports),
-    )
+    """Whether a container is a backend of the port that a claim is on."""
+    claimed = port_in(claim.subject)
+    ports = (port_in(backend.port) for endpoint in record.endpoints for backend in endpoint.ports)
     return claimed is not None and any(map(claimed.overlaps, filter(None, ports)))

@@ -1,4 +1,8 @@
-"""Plugs the claims into the daemon's starts of containers, records, routes and status."""
+"""Connects the claims to the daemon: refuses starts, marks the records of second copies, and reports
+problems.
+
+The package's docstring explains claims, and lists the parts that this feature creates.
+"""
 
 from collections.abc import Iterable
 
@@ -59,8 +63,12 @@ class Claims(Feature):
         return refusals.data_elsewhere(container, *blocked, siblings, first, self._ledger)
 
     def _blocked(self, container: ContainerInfo) -> tuple[LocalContainer, Obstacle] | None:
-        """Docker asks no driver when a sidecar starts. But Compose creates all containers before it starts
-        the first, so the container whose network the sidecar would use is refused instead."""
+        """The container, or a sidecar of it, that must not start here, and why; None if all may start.
+
+        A sidecar (``network_mode: service:NAME``) cannot be refused, because Docker asks no network driver at
+        its start. But Compose creates all containers before it starts the first. So tulle refuses the
+        container whose network the sidecar would use.
+        """
         project = project_of(container)
         owners, siblings = self._ledger.of(project), self._observer.containers(project)
         sidecars = [] if self._copies.shields_sidecars(container) else self._inventory.sidecars_of(container)
@@ -71,7 +79,7 @@ class Claims(Feature):
         return None
 
     def _startable(self, refused: ContainerInfo) -> list[str]:
-        """The services that Compose has created here, and that may start."""
+        """The project's other services that have a container here, and that no feature would refuse."""
         allowed, blocked = set[str](), {refused.labels.service}
         other_refusal = start_refusal([feature for feature in self._core.features if feature is not self])
         for local in self._observer.containers(project_of(refused)):
@@ -94,7 +102,8 @@ class Claims(Feature):
             self._copies.update(project_of(after))
 
     def endpoint_changed(self, change: Change) -> None:
-        """Podman describes a container before it has an endpoint, and Docker afterwards."""
+        """Look at the endpoint's container again. Podman describes a container before it has an endpoint, so
+        ``container_changed`` alone would miss that it now runs on a tulle network."""
         if (container := self._inventory.of(change.endpoints[-1])) is not None:
             for each in filter(project_of, (container, *self._inventory.sidecars_of(container))):
                 self.container_changed(each, each)

@@ -1,4 +1,13 @@
-"""Collects what this host knows of a project: its containers, its volumes, and their directories."""
+"""Collects the ``Observations`` from which ``claim_plan`` decides: a project's containers on this host, its
+named volumes, and the content of their directories.
+
+The inventory only has each container's present state, but a plan also needs events: a job may have run and
+exited since the last plan, or Compose may have just created a volume. So the observer works in three steps:
+
+1. ``container_changed`` and ``volumes_listed`` record what the runtimes report.
+2. ``look`` reads the disk, and returns the observations for one plan.
+3. ``planned`` forgets the events that this plan has seen.
+"""
 
 import asyncio
 from collections.abc import Iterable, Sequence
@@ -19,7 +28,7 @@ from tulle.resources.containers.record import Claim, ClaimKind, Location, Storag
 
 
 class Observer:
-    """Runtimes report states, so this remembers what only a sequence of them shows."""
+    """Follows this host's Compose containers and Kamal accessories, by project."""
 
     def __init__(self, core: Core, ledger: Ledger) -> None:
         self._core, self._inventory, self._ledger = core, core.inventory, ledger
@@ -30,12 +39,13 @@ class Observer:
         self._has_files: dict[str, dict[str, bool]] = {}  # by project and path, as of the last look
         self._unplanned: dict[str, dict[str, LocalContainer]] = {}
         """By project and ID: the containers that have run or were removed since the last plan."""
-        self._undescribed: set[str] = set()
-        self._found_veths: set[str] = set()
+        self._undescribed: set[str] = set()  # new containers whose labels or mounts are not read yet
+        self._found_veths: set[str] = set()  # of the endpoints that existed before this daemon
         self._earlier = {container.id for container in core.inventory}
         """The containers that existed before this daemon."""
         self._tolerated = {each.id for each in core.inventory if _had_no_data(each)}
-        """The containers in which an earlier release has seen no data, until a plan has seen their mounts."""
+        """The containers that may go on because 0.16 saw no data in them, until a plan has given them a
+        claim."""
 
     def start(self) -> None:
         self._found_veths = {endpoint.veth for endpoint in self._core.containers.endpoints}
@@ -99,11 +109,14 @@ class Observer:
         return {project} if new != old else set()
 
     def _matters(self, project: str, container: LocalContainer) -> bool:
-        """The start of a stateless replica must not cost a plan for all containers of its project."""
+        """Whether a change of this container can change the claims. A stateless replica cannot, and its start
+        must not cost a plan for all containers of its project."""
         is_claimed = self._ledger.of(project).is_owner(self._ledger.me, container.service)
         return bool(container.mounts or container.directory) or is_claimed
 
     def _observed(self, project: str, container: ContainerInfo, old: LocalContainer | None) -> LocalContainer:
+        """A container with its run state. ``old`` is the previous result, from which a stopped container
+        keeps how it last ran."""
         described, endpoints = local_container(container), self._endpoints_of(container)
         owner = self._inventory.network_owner(container) or container
         if endpoints or (old is not None and old.has_run and not container.runs):
@@ -120,6 +133,7 @@ class Observer:
                 old.is_found if old is not None else container.id in self._earlier
             )
         has_run = container.has_run or (container.runs and bool(endpoints))
+        has_older_data = old.has_older_data if old is not None else self._has_older_data(project, container)
         return structs.replace(
             described,
             has_run=has_run,
@@ -127,9 +141,7 @@ class Observer:
             uses_tulle=uses_tulle,
             is_found=is_found,
             is_tolerated=container.id in self._tolerated,
-            has_older_data=old.has_older_data
-            if old is not None
-            else self._has_older_data(project, container),
+            has_older_data=has_older_data,
         )
 
     def _endpoints_of(self, container: ContainerInfo) -> list[Endpoint]:
@@ -139,8 +151,11 @@ class Observer:
         return self._inventory.endpoints_of(self._inventory.network_owner(container) or container)
 
     def _has_older_data(self, project: str, container: ContainerInfo) -> bool:
-        """The engine fills a new volume with the image's files, so those of Compose's volumes prove nothing
-        unless they were noticed earlier."""
+        """Whether a named volume of a new container had files before the container was created.
+
+        The engine fills a new volume with the image's files. So files in a volume that Compose has created
+        prove nothing, unless this host already has a notice about them.
+        """
         notices = [
             each
             for each in self._ledger.of(project).of_kind(ClaimKind.UNCLAIMED)
@@ -154,7 +169,7 @@ class Observer:
         )
 
     def _add_volumes(self, project: str, container: ContainerInfo, local: LocalContainer) -> None:
-        """A named volume outlasts its containers."""
+        """Remember a container's named volumes, which must still be watched after it is removed."""
         is_created = container.id not in self._earlier
         mounted = (*(container.data or ()), *(container.other_mounts or ()))
         created = {mount.volume for mount in mounted if mount.is_from_compose and is_created}
@@ -168,7 +183,8 @@ class Observer:
     # -- observations ----------------------------------------------------------------------------------------
 
     def current(self, container: ContainerInfo) -> LocalContainer:
-        """A container that may not be in the inventory yet, with the last known content of its mounts."""
+        """A container as a refusal or a cut-off needs it, without reading the disk: its mounts have the
+        content that the last ``look`` found. The container may be so new that the inventory lacks it."""
         project = project_of(container)
         known = self.projects.get(project, {}).get(container.id)
         if known is None or container is not self._inventory.get(container.id):
@@ -185,11 +201,14 @@ class Observer:
         return list(self.projects.get(project, {}).values())
 
     def is_tolerated(self, container: LocalContainer) -> bool:
-        """Whether a container from before the upgrade is yet to get the claim with which it may go on."""
+        """Whether a container from before the upgrade still waits for the claim that lets it go on."""
         return container.id in self._tolerated
 
     async def look(self, project: str, claims: Sequence[Claim]) -> Observations:
-        """Read the disk. What has happened since the last plan stays part of the result until ``planned``."""
+        """Read the disk, and return a project's observations. ``claims`` are those of all hosts.
+
+        A container that has run or was removed since the last plan stays in the result until ``planned``.
+        """
         me, channel = self._ledger.me, self._node.containers
         containers = list((self.projects.get(project, {}) | self._unplanned.get(project, {})).values())
         volumes = list(self._volumes.get(project, {}).values())
@@ -229,7 +248,10 @@ class Observer:
         }
 
     def planned(self, seen: Observations) -> bool:
-        """Forget the events in these observations. Returns whether the project is different without them."""
+        """Forget the events that a plan has seen in ``seen``, and remember the content of its directories.
+
+        Returns whether another plan is needed, because a container's present state differs from ``seen``.
+        """
         project, is_different = seen.project, False
         unplanned, present = self._unplanned.pop(project, {}), self.projects.get(project, {})
         for container in seen.containers:
@@ -259,7 +281,7 @@ class Observer:
 
 
 def _had_no_data(container: ContainerInfo) -> bool:
-    """Whether it has run under an earlier release, with at most logs and caches as its data."""
+    """Whether a stored container has run under 0.16 or earlier, and wrote at most to logs and caches."""
     has_run = container.has_run or container.data is None  # 0.15 did not store that
     is_scratch_only = all(is_scratch(mount.target) for mount in container.data or ())
     return container.may_have_data and container.other_mounts is None and has_run and is_scratch_only
@@ -268,7 +290,11 @@ def _had_no_data(container: ContainerInfo) -> bool:
 def _read(
     paths: set[str], foreign: set[str], own: Sequence[Location]
 ) -> tuple[dict[str, Directory], set[Location]]:
-    """The directories that exist, and the deleted ones among ``own``. Blocking."""
+    """The directories that exist, and the deleted locations among ``own``. Blocking.
+
+    ``paths`` are searched for files. ``foreign`` are the paths in any host's claims, of which only the
+    fingerprints are needed.
+    """
     locations = filter(None, map(locate, paths | foreign))
     found = {each.path: Directory(each, each.path in paths and has_files(each.path)) for each in locations}
     return found, {location for location in own if location.path not in found and is_deleted(location)}

@@ -12,7 +12,7 @@ from tulle.resources.port_queue import InQueue, queue_of
 
 
 class PortObserver:
-    """Containers without a project have the project ""."""
+    """Provides the ``PortUse`` for each plan. All containers without a project share the project ""."""
 
     def __init__(self, node: Node) -> None:
         self._node, self._channel, self._me = node, node.containers, node.hosts.me
@@ -38,6 +38,7 @@ class PortObserver:
         return [project for project, ports in self._followed.items() if any(map(port.overlaps, ports))]
 
     def look(self, project: str) -> PortUse:
+        """The project's ports on this host, with the queues of those whose owner is undecided or changing."""
         own = (claim for claim in self._channel.claims(ClaimKind.PORT, project) if claim.host == self._me)
         claimed = {port for claim in own if (port := port_in(claim.subject))}
         containers = self._requested.get(project, {})
@@ -58,6 +59,7 @@ class PortObserver:
         return PortUse(owners=owners, requested=sorted(requested), served=served, queues=queues)
 
     def _queue(self, port: Port) -> list[InQueue] | None:
+        """None without DNS, and while a new daemon still learns the other hosts' containers."""
         if (names := self._node.names) is None or names.is_learning:
             return None
         return queue_of(

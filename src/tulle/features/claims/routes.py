@@ -1,4 +1,4 @@
-"""The HTTP routes of ``tulle project``."""
+"""The HTTP routes of ``tulle project ls``, ``claim`` and ``release``, which ``commands`` carries out."""
 
 import re
 
@@ -11,7 +11,8 @@ from tulle.features.claims.commands import ProjectCommands
 from tulle.resources.port_forms import Port, parse_ports
 
 _PROJECT_NAME = re.compile(r"[a-z0-9][a-z0-9_-]*\Z")
-"""What Compose accepts. A project need not have a container yet when it gets a port."""
+"""The names that Compose accepts. Only the syntax can be checked when a project gets a port, because the
+project need not have a container yet."""
 
 
 class ReleaseBody(msgspec.Struct, forbid_unknown_fields=True):

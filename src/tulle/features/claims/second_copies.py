@@ -1,4 +1,10 @@
-"""Cuts off the containers that run although their data is not this host's."""
+"""Cuts off *second copies*: containers that run although another host owns their data, or their copy is
+outdated.
+
+tulle cannot refuse every start, as at boot or in a partition. It does not stop such a container, but
+withdraws its DNS names and published ports, and blocks its connections with nftables rules in its network
+namespace.
+"""
 
 from collections.abc import Callable, Iterable
 
@@ -17,7 +23,7 @@ from tulle.resources.containers.data_owners import Obstacle
 
 
 class SecondCopies:
-    """Blocks their connections. ``refresh`` rebuilds a container's record, which withdraws its names."""
+    """Tracks this host's second copies. ``refresh`` rebuilds the record of the container with a given ID."""
 
     def __init__(
         self, core: Core, ledger: Ledger, observer: Observer, refresh: Callable[[str], None]
@@ -26,7 +32,7 @@ class SecondCopies:
         self._ledger, self._observer, self._refresh = ledger, observer, refresh
         self._copies: dict[str, dict[RuntimeId, ContainerInfo]] = {}  # by project and ID
         self._blocked: dict[str, Container] = {}
-        """By namespace ID."""
+        """The network namespaces that this daemon has blocked, by namespace ID."""
         self._maybe_blocked: dict[str, Container] = {}
         """The namespaces that the previous daemon may have blocked."""
         self.check = Check("the block of second copies", self._reconcile)
@@ -37,7 +43,7 @@ class SecondCopies:
         self._core.runner.spawn(self.check.run())
 
     def obstacle(self, container: ContainerInfo) -> Obstacle | None:
-        """What makes a container a second copy if it runs."""
+        """Why a container is a second copy, or would be if it ran; None if it is not."""
         if not (project := project_of(container)) or not self._ledger.of(project).claims:
             return None
         local = self._observer.current(container)
@@ -48,9 +54,11 @@ class SecondCopies:
         return self._ledger.of(project).obstacle(self._ledger.me, local)
 
     def shields_sidecars(self, container: ContainerInfo) -> bool:
-        """Whether this host owns a container's service, so that no sidecar may keep it from its clients.
+        """Whether a container's sidecars are exempt from refusals and cut-offs, because this host owns its
+        service.
 
-        Clients reach a sidecar (``network_mode: service:NAME``) by that container's names and addresses.
+        A sidecar (``network_mode: service:NAME``) shares the container's network namespace. Cutting the
+        sidecar off would cut off the owner too, and an owner must always serve.
         """
         return self._ledger.of(project_of(container)).is_owner(self._ledger.me, container.labels.service)
 
@@ -63,10 +71,8 @@ class SecondCopies:
         """Follow a change of a project's claims or containers."""
         local = (each for each in self._observer.containers(project) if each.runs and each.uses_tulle)
         running = filter(None, (self._inventory.get(each.id) for each in local))
-        before, copies = (
-            self._copies.pop(project, {}),
-            {each.id: each for each in running if self.obstacle(each)},
-        )
+        before = self._copies.pop(project, {})
+        copies = {each.id: each for each in running if self.obstacle(each)}
         if copies:
             self._copies[project] = copies
         for container_id in before.keys() ^ copies.keys():
@@ -81,6 +87,7 @@ class SecondCopies:
         return self._inventory.network_owner(container) or container
 
     def _namespaces(self, containers: Iterable[ContainerInfo]) -> dict[str, Container]:
+        """The network namespaces in which these containers have tulle endpoints, by namespace ID."""
         endpoints = (
             endpoint
             for each in map(self._network_owner, containers)

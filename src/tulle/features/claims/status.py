@@ -1,4 +1,5 @@
-"""Reports the containers and volumes that are not where a project's data is."""
+"""Reports problems with claimed data in ``tulle status``: second copies, refused services that run nowhere,
+containers with a separate copy of another host's volume, and lost or outdated data."""
 
 from collections.abc import Iterator
 
@@ -43,18 +44,17 @@ class ClaimStatus:
                 f" {self._place(obstacle)}, so {owner.shown if container.network_of else 'it'} has no DNS"
                 " names and no connections"
             )
-            remedy, claim = (
-                f"run {_stop(container)} here",
-                claim_command(project, writer_of(obstacle, local, ())),
-            )
-            remedy += (
-                "" if self._ledger.is_ephemeral else f"; or, if this host has the right data, run {claim}"
-            )
+            remedy = f"run {_stop(container)} here"
+            if not self._ledger.is_ephemeral:
+                claim = claim_command(project, writer_of(obstacle, local, ()))
+                remedy += f"; or, if this host has the right data, run {claim}"
             yield Problem(Code.SECOND_COPY, facts, remedy, self._peers(obstacle))
 
     def _of_containers(self, project: str) -> Iterator[Problem]:
         owners, me, containers = self._ledger.of(project), self._ledger.me, self._observer.containers(project)
-        for local in {each.service: each for each in sorted(containers, key=lambda each: each.runs)}.values():
+        # One container stands for each service: a running one, if there is any.
+        by_service = {each.service: each for each in sorted(containers, key=lambda each: each.runs)}
+        for local in by_service.values():
             if (container := self._inventory.get(local.id)) is None:
                 continue
             if not local.has_run and not local.is_one_off:
@@ -68,14 +68,16 @@ class ClaimStatus:
                     yield self._separate(container, local, obstacle)
 
     def _may_use_separate_copy(self, project: str, local: LocalContainer) -> bool:
-        """Whether nothing would stop it. An owner's job, such as a backup, counts after it has exited."""
+        """Whether a container would not be cut off for using another host's volume: this host owns its
+        service, or it has no tulle network. An owner's job, such as a backup, is included after it exits."""
         is_owner = self._ledger.of(project).is_owner(self._ledger.me, local.service)
         if local.runs:
             return is_owner or not local.uses_tulle
         return is_owner and local.has_run and bool(local.written)
 
     def _shared(self, project: str, local: LocalContainer) -> Obstacle | None:
-        """A volume that another host owns too, under another service or name, as 0.16 has allowed."""
+        """A volume of the container that both this host and another host own. 0.16 allowed that for different
+        services or container names."""
         owners, me = self._ledger.of(project), self._ledger.me
         for mount in local.written:
             others = [
@@ -131,7 +133,9 @@ class ClaimStatus:
 
     def _outdated(self) -> Iterator[Problem]:
         for mark in self._channel.claims(ClaimKind.OUTDATED):
-            is_in_use = self._ledger.of(mark.project).is_owner(mark.host, mark.service)  # as a further mount
+            is_in_use = self._ledger.of(mark.project).is_owner(
+                mark.host, mark.service
+            )  # an owner's separate copy
             if mark.host == self._ledger.me and not (mark.is_released or is_in_use):
                 facts = (
                     f"the data of {mark.service} of {mark.project} on this host is outdated ({mark.detail})"
@@ -139,6 +143,7 @@ class ClaimStatus:
                 yield Problem(Code.OUTDATED_COPY, facts, "delete it when you no longer need it")
 
     def _place(self, obstacle: Obstacle) -> str:
+        """The end of a sentence about the data, such as "is on h1 (the volume shop_data)"."""
         if obstacle.cause is Cause.OUTDATED:
             return "is outdated here, and has no owner"
         return f"is {where(obstacle, self._ledger)}"

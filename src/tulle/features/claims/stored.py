@@ -1,4 +1,8 @@
-"""What the claims store beside the gossiped entries, which a host drops when it joins a cluster."""
+"""The claims' own records in the state file.
+
+The gossip channel stores all claims too, but a host drops those entries when it joins another cluster. So the
+host keeps a second copy of its own claims here, and still owns its data after it has joined.
+"""
 
 from collections.abc import Iterable, Sequence
 
@@ -29,7 +33,8 @@ def stored_claims(records: Iterable[Record]) -> dict[str, list[Claim]]:
 
 
 def lasting(claims: Iterable[Claim]) -> list[Claim]:
-    """What to store of this host's claims on one project."""
+    """This host's claims on one project as they are stored: without their host and rank, which apply only in
+    one cluster, and without ports and statements about other hosts."""
     return [
         structs.replace(
             claim, host=UNKNOWN_PEER, previous_host=UNKNOWN_PEER, generation=PROVISIONAL, tenure=0

@@ -1,4 +1,5 @@
-"""Translates a container of the inventory into the terms of the claims: its service and its volumes."""
+"""Translates a container of the inventory into the input of the claims: its project, its service, and volumes
+that every host identifies in the same way."""
 
 import re
 from functools import lru_cache
@@ -27,7 +28,7 @@ _DURING_UPDATE = re.compile(r"\A[0-9a-f]{12}_")
 
 
 def project_of(container: ContainerInfo) -> str:
-    """Empty if no claim applies to the container."""
+    """The project under which a container's data is claimed; "" if claims do not apply to the container."""
     return KAMAL if container.is_accessory else container.labels.project
 
 
@@ -47,7 +48,9 @@ def local_container(container: ContainerInfo) -> LocalContainer:
     for mount in container.other_mounts or ():
         access = Access.READS if mount.is_read_only else Access.SCRATCH
         mounts.append(mount_of(mount, access, service, labels.directory))
-    if labels.one_off:  # as a client of its service, it would only get new, empty ones
+    if (
+        labels.one_off
+    ):  # `compose run redis redis-cli` is a client, and its anonymous volumes are new and empty
         mounts = [mount for mount in mounts if mount.volume.storage is not Storage.CONTAINER]
     mounted = *(container.data or ()), *(container.other_mounts or ())
     return LocalContainer(
@@ -65,8 +68,11 @@ def local_container(container: ContainerInfo) -> LocalContainer:
 
 
 def mount_of(mount: DataMount, access: Access, service: str = "", project_directory: str = "") -> Mount:
-    """The path of a directory may differ between hosts. So a directory outside the project is known only by
-    the service that writes to it."""
+    """A mount with the identity that its data has on all hosts.
+
+    A named volume is identified by its name, and a directory inside the project by its relative path. Other
+    paths and the names of anonymous volumes differ between hosts, so these are identified as SERVICE:TARGET.
+    """
     key, path = f"{service}:{mount.target}" if access is Access.WRITES else "", PurePath(mount.path)
     if mount.is_named_volume:
         volume = Volume(storage=Storage.NAMED, key=mount.volume, shown=f"the volume {mount.volume}")
@@ -84,7 +90,8 @@ def mount_of(mount: DataMount, access: Access, service: str = "", project_direct
 
 
 def _subject_of(container: ContainerInfo) -> str:
-    """Hosts with 0.16 compare the container name and the host name too."""
+    """The subject of a container's claim, such as "db name=postgres hostname=db". Only the service matters
+    here, but hosts with 0.16 compare the whole text."""
     labels = container.labels
     if container.is_accessory or labels.one_off:
         return labels.service or container.name
@@ -94,7 +101,7 @@ def _subject_of(container: ContainerInfo) -> str:
 
 
 def is_named_after_directory(container: ContainerInfo) -> bool:
-    """Compose drops the characters of a directory's name that a project's name cannot have."""
+    """Whether the project has Compose's default name: its directory's name without invalid characters."""
     name = re.sub(r"[^a-z0-9_-]", "", PurePath(container.labels.directory).name.lower())
     return name.lstrip("_-") == container.labels.project
 

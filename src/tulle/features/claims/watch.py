@@ -1,7 +1,8 @@
 """Notices when a directory that no container uses is deleted, or gets its first file.
 
-No engine reports that for a bind mount or a restored backup. inotify would not see below the top directory,
-and would need a descriptor in each of the daemon's views of the file system.
+Either event can end or begin a claim, but no engine reports it for a bind mount or a restored backup. So this
+polls. inotify would not see below the top directory, and would need a descriptor in each of the daemon's
+views of the file system.
 """
 
 import asyncio
@@ -12,11 +13,11 @@ from tulle.host.concurrency.checks import Check
 from tulle.host.containers.local_data import has_files, is_present
 
 FIRST_POLL, LAST_POLL = 0.1, 2.0
-"""Seconds between two looks. `down --volumes` deletes the volumes soon after the containers, and an `up` on
-another host may follow."""
+"""Seconds between two polls: right after a change, and at rest. The first polls are quick, because
+`down --volumes` deletes the volumes soon after the containers, and an `up` on another host may follow."""
 POLLED_AT_ONCE = 8
-"""So many of the latest projects are polled each time, and so many of the others in turn. So an idle host's
-cost does not grow with their number."""
+"""Each poll covers this many of the most recently changed projects, and as many others in rotation. So an
+idle host's cost does not grow with the number of projects."""
 
 Expected = Mapping[str, bool | None]
 """By path: whether the directory had files; None if it was missing."""
@@ -52,7 +53,7 @@ class Watch:
 
 
 def _differs(expected: Expected) -> bool:
-    """Blocking. Only an empty directory is listed."""
+    """Whether a directory has appeared, has vanished, or was empty and has files now. Blocking."""
     return any(
         is_present(path) != (had_files is not None) or (had_files is False and has_files(path))
         for path, had_files in expected.items()

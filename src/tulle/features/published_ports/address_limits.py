@@ -1,6 +1,8 @@
 """Tells other hosts this host's ``--published-addresses``, and reads theirs.
 
-The option is in the host's record. Hosts with tulle 0.16 send and serve a request instead.
+The option limits the host addresses at which published ports open. A new host inherits it from its cluster,
+and ``unrestricted_host`` warns about a host that lacks it. Each host gossips the option in its
+``HostRecord``. Hosts with tulle 0.16 send and serve an RPC request instead.
 """
 
 from collections.abc import Callable, Iterable
@@ -14,11 +16,13 @@ from tulle.node.node import Node
 
 PUBLISHED_ADDRESSES = Subject("ingress-addresses", NoneType, str)
 MAX_ASKED = 8
-"""Asking more hosts would miss fewer restrictions, but each start would cause more requests."""
+"""How many other hosts' options a host reads. More would miss fewer restrictions, but each start would cause
+more requests."""
 
 
 class OwnLimits:
-    """Call ``announce`` when ``awaits_limits`` has become false."""
+    """Announces this host's option, except while ``awaits_limits``: a new host may not have inherited the
+    option yet. Call ``announce`` when it has."""
 
     def __init__(
         self, rpc: Rpc, node: Node, open_ports: OpenPorts, awaits_limits: Callable[[], bool]
@@ -39,7 +43,8 @@ class OwnLimits:
 
 
 async def limits_of(peers: Iterable[PeerName], node: Node, rpc: Rpc) -> dict[PeerName, str]:
-    """The option of these hosts, as text with commas. It lacks the hosts that do not know it or respond."""
+    """The option of each of these hosts, as text with commas. A host is left out if it does not respond, or
+    has not inherited its option yet."""
     known, unknown = dict[PeerName, str](), list[PeerName]()
     for peer in peers:
         record, running = node.containers.host_record(peer), node.mesh.peers().get(peer)

@@ -32,7 +32,8 @@ CHECK_INTERVAL = 2.0
 
 
 class PublishedPortsController:
-    """``status`` has the result of the last update."""
+    """``status`` has each port's state after the last update, and ``restrictions`` the rules of the host's
+    own firewall that limit the clients of these ports."""
 
     def __init__(
         self, node: Node, planner: PortPlanner, published: PublishedPortsTable, backends: LocalBackends
@@ -58,9 +59,10 @@ class PublishedPortsController:
         return port.is_open_at(str(address)) and self._planner.open_ports.has_address(str(address))
 
     def conflict(self, service: Service, client: IPv4Address | IPv6Address) -> str:
-        """A backend's subnet that contains this client's address, so that replies would not leave it; or "".
+        """The subnet of a backend's network that contains this external client's address; or "".
 
-        A host avoids that by SNAT only on the shared network, and on networks whose gateway it is.
+        The backend would take such a client for a neighbour, so its replies would never arrive. A host avoids
+        that by SNAT only on the shared network, and on networks whose gateway it is.
         """
         if not isinstance(client, IPv4Address) or self._published.is_gateway_of(client):
             return ""
@@ -86,7 +88,8 @@ class PublishedPortsController:
         return await self._check.catch_up() and not self._is_starting()
 
     def _is_starting(self) -> bool:
-        """Whether the table of a previous daemon stays: it may have containers that are not known yet."""
+        """Whether to leave the previous daemon's table alone, because this daemon may not know all of the
+        table's backends yet."""
         return self._published.adopted and self._node.names is not None and self._node.names.is_learning
 
     async def forget_former(self, addresses: Collection[int]) -> bool:

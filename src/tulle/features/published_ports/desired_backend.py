@@ -1,4 +1,4 @@
-"""Reads the label ``tulle.publish`` of one container: which ports it claims, and what cannot be applied."""
+"""Reads the label ``tulle.publish`` of one container: which ports it requests, and what cannot be applied."""
 
 from collections.abc import Sequence
 from typing import NamedTuple
@@ -14,13 +14,15 @@ from tulle.text import some_of
 
 
 class DesiredBackend(NamedTuple):
-    """The ``claims``, not yet queued, that a container has at its ``endpoint``; and what was left out.
+    """What a container's label asks for.
 
-    ``moves_from``: the endpoint whose places in the ports' queues it takes over.
+    ``endpoint`` gets the clients; it is None if the label publishes nothing. ``requests`` have no place in
+    their ports' queues yet. ``unapplied``: the parts of the label that have no effect, for ``status``.
+    ``moves_from``: another endpoint of the container, whose places in the queues ``endpoint`` takes over.
     """
 
     endpoint: Endpoint | None = None
-    claims: Sequence[PortRequest] = ()
+    requests: Sequence[PortRequest] = ()
     unapplied: Sequence[Unapplied] = ()
     moves_from: Endpoint | None = None
 
@@ -41,7 +43,7 @@ def desired_backend(
         text = ports_in_label(text)
         if not text:
             return DesiredBackend()
-        claims = claims_for(text, labels.service or container.name)
+        requests = claims_for(text, labels.service or container.name)
     except UserError as error:
         reason, remedy = f"publishes no port: {error}", f"correct the label, and {RECREATE}"
         return DesiredBackend(unapplied=[Unapplied(subject, reason, remedy)])
@@ -50,10 +52,10 @@ def desired_backend(
         reason = "publishes no port, because all its networks are internal"
         return DesiredBackend(unapplied=[Unapplied(subject, reason, "connect it to a network that is not")])
     closed = [
-        str(port) for _, _, port, _ in claims if list(parts_outside(port, open_ports.closed())) != [port]
+        str(port) for _, _, port, _ in requests if list(parts_outside(port, open_ports.closed())) != [port]
     ]
     if closed and open_ports.allowed:  # a host that opens no port at all only runs backends
         reason = f"names {some_of(closed)}, which this host does not open"
         remedy = "choose another port, or add it to --published-ports unless tulle itself uses it"
         unapplied.append(Unapplied(subject, reason, remedy))
-    return DesiredBackend(endpoint, claims, tuple(unapplied))
+    return DesiredBackend(endpoint, requests, tuple(unapplied))

@@ -22,7 +22,10 @@ from tulle.resources.unapplied import Unapplied
 
 
 class DockerFirewall(Feature):
-    """A ``reconciler.Part``."""
+    """Keeps an nftables table that shows the containers' tulle addresses to the rules in DOCKER-USER.
+
+    It is also a ``reconciler.Part``, by which it learns that the administrator's rules have changed.
+    """
 
     def __init__(self, core: Core) -> None:
         # ``_gwbridge`` has each container's address on docker_gwbridge, by host-side veth.

@@ -35,9 +35,12 @@ Mappings = Mapping[IPv4Address, Sequence[Published]]
 
 
 class DockerIpv6Ports(Feature):
-    """After this DNAT, all checks at the tulle veth apply, but ``ports`` are exempt from a network's default
-    deny. ``rules_at`` returns the rules that ``ports`` skip. Unless they open a port to ``outside``, it stays
-    with Docker's proxy.
+    """Keeps the nftables table with these DNAT rules.
+
+    Packets that take this DNAT arrive at the container's tulle veth, where its network policy applies.
+    Connections through Docker's proxy skip some of that policy, such as a network's default deny, and
+    ``rules_at`` returns the skipped rules. A port gets the DNAT only if these rules admit ``outside``.
+    Otherwise it stays with Docker's proxy, so that no client loses access.
     """
 
     def __init__(self, core: Core, rules_at: Callable[[Endpoint], Rules | NoPolicy]) -> None:

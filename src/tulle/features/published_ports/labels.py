@@ -32,11 +32,13 @@ log = logging.getLogger(__name__)
 
 
 class PublishLabels:
+    """Applies the label of this host's containers, and reports labels that have no effect."""
+
     def __init__(self, containers: Containers, node: Node, open_ports: OpenPorts) -> None:
         self._containers, self._inventory, self._names = containers, containers.inventory, containers.names
         self._node, self._open_ports = node, open_ports
         self._logged: dict[str, Sequence[Unapplied]] = {}  # the last warnings, by container id
-        self._chosen: dict[str, Endpoint] = {}  # which one gets the clients, if a container has several
+        self._chosen: dict[str, Endpoint] = {}  # by container id: which of several endpoints gets the clients
 
     def complete_record(self, container: ContainerInfo, record: ContainerRecord) -> ContainerRecord:
         """Give the ports of the label to the one endpoint that gets the clients."""
@@ -54,9 +56,12 @@ class PublishLabels:
             return record
         if len(endpoints) > 1:
             self._chosen[container.id] = chosen
-        claims = (self._queued(container, claim, backend.moves_from or chosen) for claim in backend.claims)
+        requests = (
+            self._queued(container, request, backend.moves_from or chosen) for request in backend.requests
+        )
         ports = tuple(
-            BackendPort(port=str(claim.port), target=claim.target, place=claim.place) for claim in claims
+            BackendPort(port=str(request.port), target=request.target, place=request.place)
+            for request in requests
         )
         addresses = set(map(str, chosen.ips))
         with_ports = (
@@ -85,53 +90,55 @@ class PublishLabels:
         preferred = self._from_label(container, endpoints)
         if preferred.endpoint is None or len(endpoints) == 1:
             return preferred
-        claim = preferred.claims[0]
-        current = self._first_in_queue(container, claim, endpoints)
+        request = preferred.requests[0]
+        current = self._first_in_queue(container, request, endpoints)
         if current is None:
             return preferred
-        if self._can_move_into_project(container, claim, current, preferred.endpoint):
+        if self._can_move_into_project(container, request, current, preferred.endpoint):
             return preferred._replace(moves_from=current)  # keeps its place in the queue
         return preferred._replace(endpoint=current)
 
     def _first_in_queue(
-        self, container: ContainerInfo, claim: PortRequest, endpoints: Sequence[Endpoint]
+        self, container: ContainerInfo, request: PortRequest, endpoints: Sequence[Endpoint]
     ) -> Endpoint | None:
         """The endpoint on the network where the container's service has the best place for the port.
 
-        On a tie, the project's own networks come first, so replicas follow a claim that has moved.
+        On a tie, the project's own networks come first, so replicas follow a request that has moved.
         """
         ranks: dict[tuple[int, bool, str], Endpoint] = {}
         for endpoint in endpoints:
-            its_claim = self._queued(container, claim, endpoint)
+            its_request = self._queued(container, request, endpoint)
             can_serve = not endpoint.network.internal and self._containers.name_holder(endpoint)
-            if can_serve and self._addresses_with(its_claim):
-                rank = its_claim.place, _is_outside_project(container, endpoint), its_claim.name
+            if can_serve and self._addresses_with(its_request):
+                rank = its_request.place, _is_outside_project(container, endpoint), its_request.name
                 ranks.setdefault(rank, endpoint)
         return ranks[min(ranks)] if ranks else None
 
     def _can_move_into_project(
-        self, container: ContainerInfo, claim: PortRequest, old: Endpoint, new: Endpoint
+        self, container: ContainerInfo, request: PortRequest, old: Endpoint, new: Endpoint
     ) -> bool:
-        """Later replicas may have only the project's networks, so a claim that no replica shares moves."""
+        """Whether a request may move from the ``old`` endpoint, on a network outside the project, to ``new``.
+
+        Later replicas may have only the project's networks, so the port should be there. But the request can
+        move only while no replica shares it on the old network.
+        """
         return (
             _is_outside_project(container, old)
             and not _is_outside_project(container, new)
             and bool(self._containers.name_holder(new))
-            and self._addresses_with(self._queued(container, claim, old)).issubset(old.ips)
+            and self._addresses_with(self._queued(container, request, old)).issubset(old.ips)
         )
 
-    def _queued(self, container: ContainerInfo, claim: PortRequest, endpoint: Endpoint) -> PortRequest:
-        """One of the label's claims on an endpoint's network, with its place in the queue."""
-        name = relative_name(self._containers.full_name(claim.name, endpoint), self._names.domain)
-        settings, project = (
-            self._node.settings.of_kind(PublishedPort),
-            project_label(container.labels.project),
-        )
-        return queued(claim._replace(name=name), self._catalog, settings, project)
+    def _queued(self, container: ContainerInfo, request: PortRequest, endpoint: Endpoint) -> PortRequest:
+        """One of the label's requests on an endpoint's network, with its place in the queue."""
+        name = relative_name(self._containers.full_name(request.name, endpoint), self._names.domain)
+        settings = self._node.settings.of_kind(PublishedPort)
+        project = project_label(container.labels.project)
+        return queued(request._replace(name=name), self._catalog, settings, project)
 
-    def _addresses_with(self, claim: PortRequest) -> set[IPv4Address]:
-        """The addresses of the containers that have exactly this claim."""
-        return {IPv4Address(each.address) for each in self._catalog.requests(claim.port).get(claim, ())}
+    def _addresses_with(self, request: PortRequest) -> set[IPv4Address]:
+        """The addresses of the containers that have exactly this request."""
+        return {IPv4Address(each.address) for each in self._catalog.requests(request.port).get(request, ())}
 
     @property
     def _catalog(self) -> PortCatalog:
@@ -146,7 +153,7 @@ class PublishLabels:
         for container in self._inventory.active():
             backend = self._from_label(container, self._inventory.endpoints_of(container))
             found += backend.unapplied
-            if backend.claims and not self._names.domain:
+            if backend.requests and not self._names.domain:
                 reason = "publishes no port, because this host runs with --no-dns"
                 found.append(Unapplied(label_of(LABEL, container.shown), reason, "turn DNS on"))
         return found

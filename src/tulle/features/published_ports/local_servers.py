@@ -50,7 +50,8 @@ class _Server(NamedTuple):
     size: int
     protocol: str
     may_use_vpn: bool
-    """Only then does it pay for the connection tracking that tells replies from its own connections."""
+    """The container may change its own routes, as a VPN client does. Only such a container needs the costly
+    connection tracking that tells its replies from its own connections."""
 
 
 class LocalBackends:

@@ -1,8 +1,10 @@
 """Keeps other projects' containers from a published port that a Compose project has claimed.
 
-Their start is refused. If such a container runs anyway, as after a partition, it *waits*: it gets no new
-connections, even while the owner has no backend. Containers without a project claim their ports too, but a
-project's container may start and wait for those. ``features/claims`` makes and ends the claims.
+The start of such a container is refused. If it runs anyway, as after a partition, it *waits*: it gets no new
+connections, even while the owner has no backend. Containers without a project claim their ports too. A
+project's container is not refused for such a port, but starts and waits.
+
+This module only reads the claims. ``features/claims`` makes and ends them.
 """
 
 from msgspec import structs
@@ -34,6 +36,7 @@ class PortOwnership:
         self._publishing.discard(container_id)
 
     def claims_changed(self) -> None:
+        """Rebuild the records of the backends that must begin or stop waiting."""
         for record, _, backend in self._backends():
             if (backend.place == WAITING) != (self._blocking(backend, record) is not None):
                 self._records.refresh(record.id)
@@ -52,7 +55,7 @@ class PortOwnership:
         return ""
 
     def complete_record(self, record: ContainerRecord) -> ContainerRecord:
-        """Take the ports of other projects out of their queues."""
+        """Give the place ``WAITING`` to each of the record's ports that another project owns."""
         if not any(endpoint.ports for endpoint in record.endpoints):
             return record
         self._publishing.add(record.id)
@@ -88,7 +91,8 @@ class PortOwnership:
         return f"{other_port}, or free the port with `tulle project release {shell_word(owner)} {option}`"
 
     def _is_connected(self, container: ContainerInfo) -> bool:
-        """Whether it runs on a tulle network. A Podman container counts as running while it starts."""
+        """Whether a container already runs on a tulle network. Its state alone does not tell, because the
+        inventory has a Podman container as running while it still starts."""
         record = self._channel.get(self._me, container.id) if container.runs else None
         return record is not None and record.runs
 

@@ -17,7 +17,7 @@ from tulle.text import some_of
 
 
 class PortSettings:
-    """``catch_up`` updates this host's kernel."""
+    """Checks and stores these settings. ``catch_up`` writes the published ports to this host's kernel."""
 
     def __init__(
         self, runner: NodeRunner, planner: PortPlanner, catch_up: Callable[[], Awaitable[bool]]

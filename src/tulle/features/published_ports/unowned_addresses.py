@@ -19,6 +19,7 @@ from tulle.resources.unapplied import Unapplied
 
 SUBJECT = Subject("ingress-has-address", str, bool)
 INTERVAL = 5.0
+"""Seconds between two requests about an address."""
 
 
 def _is_of_one_host(address: str) -> bool:

@@ -1,7 +1,7 @@
 """Translates a Compose file's services, and this host's containers, into the terms of the placement.
 
-Both take the same path as a container does in the claims, so that the placement and the claims agree on what
-is data.
+Both become a ``ContainerInfo``, and then pass through the claims' ``local_container``. So the placement and
+the claims always agree on which mounts are data.
 """
 
 import hashlib
@@ -40,11 +40,13 @@ def planned_service(spec: ServiceSpec, project: PlacementBody) -> Service:
 
 
 def existing_service(container: ContainerInfo, inventory: Inventory) -> Service:
+    """A service as one of its containers on this host shows it."""
     owner = inventory.network_owner(container) if container.network_of else None
     return _service(container, [owner.labels.service] if owner else [], ())
 
 
 def _service(container: ContainerInfo, attached_to: Iterable[str], further: Iterable[DataMount]) -> Service:
+    """``further``: mounts that may not be local data, but through which services can share sockets."""
     local = local_container(container)
     mounts = [*(container.data or ()), *(container.other_mounts or ()), *further]
     return Service(
@@ -64,6 +66,7 @@ def _has_sockets(mount: DataMount) -> bool:
 
 
 def _data_mount(spec: MountSpec) -> DataMount | None:
+    """The mount as a runtime would report it; None for a volume that is not on a local disk."""
     mount = DataMount(spec.source, spec.volume, spec.target, is_read_only=spec.read_only)
     if spec.source and not spec.volume:
         return mount

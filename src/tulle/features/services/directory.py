@@ -1,4 +1,9 @@
-"""Collects the containers and claims of Compose services from gossip, and on request from the hosts."""
+"""Collects the hosts, containers and claims of Compose services, for the placement, ``project ls`` and
+status.
+
+A *replica* is a container that has run for a service. Gossip lacks some replicas, such as sidecars and short
+jobs, so commands also ask the connected hosts by RPC.
+"""
 
 from collections.abc import Iterable
 
@@ -20,6 +25,8 @@ SUBJECT = Subject("replicas", str, list[Replica])
 
 
 class Directory:
+    """This host's view of the services in the cluster. It also serves the other hosts' requests."""
+
     def __init__(self, core: Core) -> None:
         self._inventory, self._rpc, self._node = core.inventory, core.rpc, core.runner.node
         self._channel, self.me = self._node.containers, self._node.hosts.me
@@ -56,6 +63,7 @@ class Directory:
         ]
 
     def local(self, project: str = "") -> list[Replica]:
+        """This host's replicas of one project, or of all projects."""
         return [
             Replica(
                 host=self.me,
@@ -83,8 +91,10 @@ class Directory:
         return self.local(project)
 
     async def replicas(self, project: str = "") -> list[Replica]:
-        """The replicas on this host and on the hosts that have the project. They are asked, because gossip
-        lacks some containers. It serves only for the hosts that do not respond."""
+        """The replicas of one project or of all projects, on all hosts.
+
+        Each host that has the project is asked. Gossip stands in for the hosts that do not respond.
+        """
         records = self._channel.of_project(project) if project else self._channel.all()
         gossiped = recorded(records)
         claims = self._channel.claims(ClaimKind.DATA, project or None)
@@ -103,7 +113,7 @@ class Directory:
         return [replica for replica in found if replica.host in self._channel.peers]
 
     def rows(self, replicas: list[Replica], projects: Iterable[str]) -> list[ServiceRow]:
-        """The rows for these replicas, and for the claims of these projects."""
+        """The rows of ``project ls`` for these replicas, and for the claims of these projects."""
         claims, lost = list[Claim](), dict[PeerName, Host]()
         for project in projects:
             claims += self.data_claims(project)

@@ -1,8 +1,8 @@
 """Enforces the label ``tulle.hosts`` for containers that plain Compose starts.
 
-Compose has removed a service's old container before the new one is refused. So a container that the label
-excludes still starts if this host owns its data, or if its service runs on no other host. ``status`` reports
-it.
+A host that the label does not list refuses the container's start. But by then, Compose has already removed
+the service's old container, so a refusal could take the service down. The container therefore still starts if
+this host owns its data, or if its service runs on no other host. ``status`` reports those cases.
 """
 
 from collections.abc import Iterator
@@ -24,13 +24,13 @@ class Pinning:
         self._directory, self._channel = directory, channel
 
     def refusal(self, container: ContainerInfo) -> str:
+        """Why a container must not start on this host; "" if it may."""
         if not self._is_excluded(container) or self._owns_data(container):
             return ""
         labels, directory = container.labels, self._directory
         replicas = recorded(self._channel.of_project(labels.project))
-        hosts = {each.host for each in replicas if each.service == labels.service and each.runs} - {
-            directory.me
-        }
+        hosts = {each.host for each in replicas if each.service == labels.service and each.runs}
+        hosts.discard(directory.me)
         if not (names := sorted(host.name for host in map(directory.host, hosts) if not host.has_failed)):
             return ""
         command = project_up(container)
@@ -41,6 +41,7 @@ class Pinning:
         )
 
     def unapplied(self, containers: list[ContainerInfo]) -> Iterator[Unapplied]:
+        """The labels of these running containers that have no effect, or that do not list this host."""
         for container in (each for each in containers if HOSTS in each.labels.own):
             subject, labels = label_of(HOSTS, container.shown), container.labels
             if not labels.project:

@@ -42,6 +42,7 @@ class ServiceRoutes:
         return as_json({"services": await self._directory.all_rows()})
 
     async def placement(self, request: web.Request) -> web.Response:
+        """For ``project up``: where each service of a Compose file belongs."""
         body, directory = await read_body(request, PlacementBody), self._directory
         self._require(body.project)
         services = await self._planned_services(body)
@@ -66,6 +67,7 @@ class ServiceRoutes:
         ]
 
     async def group(self, request: web.Request) -> web.Response:
+        """For ``project move``: this host's containers that must move together with a service."""
         project, service = request.query.get("project", ""), request.query.get("service", "")
         self._require(project)
         directory, me = self._directory, self._directory.host(self._directory.me)

@@ -1,7 +1,7 @@
 """Reports the services that run nowhere while their project runs, and those that were started twice.
 
-Each host reports its own failed and missing containers, and every host those of unreachable hosts. A finished
-job and a service that a user has stopped are not problems.
+A failed or missing container is reported by its own host. The services of an unreachable host are reported by
+all other hosts. A finished job and a service that a user has stopped are not problems.
 """
 
 from collections.abc import Iterable, Iterator
@@ -22,8 +22,9 @@ from tulle.text import some_of
 class SingleServices:
     """The services that ``project up`` has started here because no other host seemed to have them.
 
-    Two hosts can both decide that, in a partition or at a project's very first start. Replicas that a user
-    has started on purpose look the same otherwise, so the records of these services are marked.
+    Two hosts can both decide that, in a partition or at a project's very first start. The service then runs
+    twice by accident. To tell that from replicas that a user has started on purpose, the containers of these
+    services have ``is_single`` in their records.
     """
 
     def __init__(self, directory: Directory, channel: ContainersChannel) -> None:
@@ -43,7 +44,8 @@ class SingleServices:
         return (labels.project, labels.service) in self._services and HOSTS not in labels.own
 
     def container_removed(self, container: ContainerInfo) -> None:
-        """In an update, Compose creates the new container before it removes the old one."""
+        """Forget a service with its last container. An update does not cause that, because Compose creates
+        the new container before it removes the old one."""
         project, service = key = container.labels.project, container.labels.service
         if key in self._services and all(
             each.labels.service != service for each in self._directory.containers(project)
@@ -69,6 +71,8 @@ class SingleServices:
 
 
 class ServiceStatus:
+    """Finds the services that run nowhere although another service of their project runs."""
+
     def __init__(self, directory: Directory, channel: ContainersChannel) -> None:
         self._directory, self._channel, self._me = directory, channel, directory.me
 
@@ -95,6 +99,7 @@ class ServiceStatus:
                 )
 
     def _of_project(self, project: str, down: list[Replica], running: set[str]) -> Iterator[Problem]:
+        """``running``: the services that run on a reachable host. ``down``: the replicas of all others."""
         for service in sorted({replica.service for replica in down}):
             replicas = [replica for replica in down if replica.service == service]
             if hosts := {replica.host for replica in replicas if replica.runs}:

@@ -20,14 +20,15 @@ def takeover(
 ) -> list[Claim]:
     """The claims that make a host the owner of a service; none if the service is not known to have data.
 
-    There are several if hosts know the service by different container names or host names. ``containers``
-    are the host's.
+    The result has several claims if hosts know the service by different container names or host names.
+    ``containers`` are the project's containers on ``host``.
     """
     previous = owners.of_service(service)
     marks = [mark for mark in owners.of_kind(ClaimKind.OUTDATED) if mark.service == service]
     local = [each for each in containers if each.service == service and each.written and not each.is_one_off]
     known = [volume for claim in previous or marks for volume in volumes_of(claim)]
     known += [mount.volume for container in local for mount in container.written]
+    # The volumes may not exist here yet. Only those that this host has claimed before keep their locations.
     volumes = {volume.key: structs.replace(volume, locations=(), is_awaited=True) for volume in known}
     for claim in (*marks, *previous):
         volumes.update((each.key, each) for each in volumes_of(claim) if claim.host == host)
@@ -57,6 +58,7 @@ def takeover(
 
 
 def released_by(owners: DataOwners, service: str) -> list[Claim]:
-    """The claims that a release of a service must end: also those that would win in its place."""
+    """The claims that a release of a service must end: the owner's, and the beaten claims that would
+    otherwise win in its place."""
     own = [claim for claim in owners.standing if claim.service == service]
     return [*own, *(other for claim in own for other in owners.overruled_by(claim) if other in owners.beaten)]

@@ -1,11 +1,19 @@
-"""Decides one host's claims on the data, name and ports of a project, from the gossip and its observations.
+"""Decides which claims one host should have for one project: on its data, its name and its published ports.
 
-A claim begins when a container has run on a tulle network. What it loses to another host is *outdated* for
-good. It ends with its data, but not before the hosts that it has overruled have seen it.
+``plan`` is a pure function of the gossiped claims of all hosts, and of what this host observes. The daemon
+and the simulator call it after each change, and gossip the result. A claim on data lives like this:
 
-A host that has lost its state recognizes the claims of its previous peer ID by the fingerprints of their
-directories, and *inherits* them. A clone of a machine has the same fingerprints. So nothing is inherited from
-a host that is connected, or that has been connected for a while.
+1. It begins when a container that writes to a volume has run on a tulle network.
+2. It ages, which raises its rank against rivals (see ``claims``).
+3. If another host's claim beats it, this host replaces it with a *mark*: a claim of the kind OUTDATED, which
+   keeps the losing copy out of use until a user claims or deletes that copy.
+4. Otherwise it ends when its data is deleted. It is *held* until all hosts that it has beaten have stored
+   their marks, or their copies would take over.
+
+A host that has lost its state gets a new peer ID. It recognizes the claims of its previous ID by the
+fingerprints of their directories, and *inherits* them. A clone of a machine has the same fingerprints, so
+nothing is inherited from a connected host. A host that stays connected for ``CLONE_AFTER`` is a clone for
+good.
 """
 
 from collections.abc import Hashable, Iterable, Mapping, Sequence
@@ -45,31 +53,37 @@ each job a new project name, and the directory that the jobs mount is never dele
 _NO_PORTS = PortUse()
 
 Deadlines = Mapping[Hashable, float]
+"""The running timers, which each plan passes to the next: the monotonic time at which each is due."""
 
 
 class Plan(NamedTuple):
     claims: list[Claim]
     """All claims that this host should have for the project."""
     deadlines: Deadlines
-    """For the next plan, which is due at the earliest of them."""
+    """Pass these to the next plan, and plan again at the earliest of them."""
     clones: set[PeerName]
     """The hosts that have turned out to be other machines with this host's directories."""
     erased: set[PeerName]
-    """Previous peer IDs of this host, whose claims would otherwise apply again. Erase them first, or their
-    data would count as lost."""
+    """Previous peer IDs of this host whose gossiped entries the caller must erase, because an inherited claim
+    has ended and its original would apply again. Erase them before writing ``claims``, or their data would be
+    reported as lost."""
     is_waiting: bool
-    """Whether it waits to learn if a connected host is this host's previous peer ID."""
+    """Whether the plan waits to learn if a connected host is a clone, or this host's previous peer ID."""
 
 
 def plan(
     claims: Sequence[Claim], seen: Observations, deadlines: Deadlines, now: float, ports: PortUse = _NO_PORTS
 ) -> Plan:
-    """``claims`` are the project's, of all hosts. Plan again when the claims have changed, even by a plan."""
+    """Decide this host's claims. ``claims`` are those of all hosts on the project.
+
+    Call it again whenever the claims have changed, even if its own result has changed them.
+    """
     return _Planner(claims, seen, deadlines, now).run(ports)
 
 
 def beyond_limit(unused: Iterable[Claim]) -> list[Claim]:
-    """The claims to drop. Those that a user has made stay, and then those whose services have run longest."""
+    """The claims to drop, so that ``MAX_UNUSED`` of each kind remain. Claims that a user has made are kept
+    first, and then those whose services have run longest."""
     by_kind: dict[ClaimKind, list[Claim]] = {}
     for claim in sorted(unused, key=lambda claim: (claim.generation > FIRST, claim.tenure), reverse=True):
         by_kind.setdefault(claim.kind, []).append(claim)
@@ -77,6 +91,8 @@ def beyond_limit(unused: Iterable[Claim]) -> list[Claim]:
 
 
 class _Planner:
+    """Makes one plan. ``_own`` begins as this host's present claims, and each step of ``run`` edits it."""
+
     def __init__(self, claims: Sequence[Claim], seen: Observations, deadlines: Deadlines, now: float) -> None:
         self._seen, self._me, self._old_deadlines, self._now = seen, seen.host, deadlines, now
         self._others = [claim for claim in claims if claim.host != seen.host]
@@ -86,7 +102,7 @@ class _Planner:
         self._clones: set[PeerName] = set()
         self._erased: set[PeerName] = set()
         self._undecided: set[PeerName] = set()  # each may be this host's previous peer ID, or a clone
-        self._left_over: list[Volume] = []
+        self._left_over: list[Volume] = []  # directories that remain after their claim has ended
 
     def run(self, ports: PortUse) -> Plan:
         if not self._seen.is_ephemeral:
@@ -114,8 +130,9 @@ class _Planner:
     # -- a previous peer ID ----------------------------------------------------------------------------------
 
     def _inherit(self) -> None:
+        """Take over each *twin*: a claim of another peer ID on this host's own directories or containers."""
         for claim in self._mine(ClaimKind.DATA):
-            if claim.previous_host in self._seen.connected:
+            if claim.previous_host in self._seen.connected:  # it was inherited from a clone that was off
                 self._drop(claim)
         owners = self._owners
         for twin in filter(self._is_twin, [*owners.standing, *owners.beaten, *owners.outdated()]):
@@ -130,24 +147,28 @@ class _Planner:
                 self._put(structs.replace(twin, previous_host=twin.host))
 
     def _recover_lost(self) -> None:
-        """A host that has left deletes its state, and may join again with its data and its outdated copies.
-        ``_inherit`` finds the data if the host has another peer ID then."""
-        on_data, marked = (
-            self._mine(ClaimKind.DATA),
-            {mark.service for mark in self._mine(ClaimKind.OUTDATED)},
-        )
+        """Restore this host's claims and marks from the LOST statements that other hosts have kept.
+
+        A host deletes its state when it leaves, but may join again with its data and its outdated copies. If
+        it has another peer ID then, ``_inherit`` restores the claims on data, and this only the marks.
+        """
+        on_data = self._mine(ClaimKind.DATA)
+        marked = {mark.service for mark in self._mine(ClaimKind.OUTDATED)}
         for lost in filter(None, (claim.about for claim in self._owners.of_kind(ClaimKind.LOST))):
-            ranks = [claim.generation for claim in on_data if claim.service == lost.service]
+            generations = [claim.generation for claim in on_data if claim.service == lost.service]
             if lost.service in marked or not self._is_here(lost):
                 continue
-            if lost.kind is ClaimKind.OUTDATED and max(ranks, default=PROVISIONAL) == PROVISIONAL:
+            if lost.kind is ClaimKind.OUTDATED and max(generations, default=PROVISIONAL) == PROVISIONAL:
                 self._put(lost)
-            elif lost.kind is ClaimKind.DATA and lost.host == self._me and not ranks:
+            elif lost.kind is ClaimKind.DATA and lost.host == self._me and not generations:
                 self._put(structs.replace(lost, generation=PROVISIONAL))
 
     def _is_here(self, claim: Claim) -> bool:
-        """Machines from one image may share a directory with settings, so named volumes decide if there are
-        any."""
+        """Whether a claim is about directories on this host, by their fingerprints.
+
+        Machines from one disk image may have the same directory with settings. So if the claim has named
+        volumes, only those are compared.
+        """
         volumes = [each for each in volumes_of(claim) if each.storage is Storage.NAMED] or volumes_of(claim)
         here = {directory.location.fingerprint for directory in self._seen.directories.values()} - {""}
         return any(location.fingerprint in here for volume in volumes for location in volume.locations)
@@ -161,6 +182,7 @@ class _Planner:
     # -- losses ----------------------------------------------------------------------------------------------
 
     def _accept_losses(self, claim: Claim) -> None:
+        """Give up the volumes that a better claim or a statement has taken, and mark them as outdated."""
         owners, volumes = self._owners, volumes_of(claim)
         if self._waits(owners.of_service(claim.service)):
             return
@@ -176,7 +198,7 @@ class _Planner:
             self._mark(claim.service, lost, is_released=ended is not None and ended.is_released)
 
     def _waits(self, claims: Iterable[Claim]) -> bool:
-        """Whether these claims may turn out to be this host's own."""
+        """Whether one of these claims is of a host that may turn out to be this host's previous peer ID."""
         return any(claim.host in self._undecided for claim in claims)
 
     def _mark(self, service: str, volumes: Iterable[Volume], *, is_released: bool = False) -> None:
@@ -188,7 +210,11 @@ class _Planner:
             self._put(with_volumes(mark, _merged(volumes_of(old), used)))
 
     def _update_mark(self, mark: Claim) -> None:
-        """A mark ends with its copy. A released copy becomes outdated when another host replaces it."""
+        """Remove from a mark the volumes that are gone, or that this host owns again.
+
+        The mark of a copy that a user has only released stops nothing. It becomes a normal mark as soon as
+        another host claims the service or a volume.
+        """
         kept, is_released = [], mark.is_released and not self._foreign(self._owners.of_service(mark.service))
         for volume in volumes_of(mark):
             owners = self._owners.of_volume(volume)
@@ -204,7 +230,7 @@ class _Planner:
     # -- beginnings ------------------------------------------------------------------------------------------
 
     def _follow_run(self, container: LocalContainer) -> None:
-        """Claim what a container has written to. What belongs to another host is outdated here."""
+        """Claim the volumes that a container has written to, and mark those that belong to another host."""
         owners, service = self._owners, container.service
         foreign = list(owners.foreign_mounts(self._me, container))
         marks = [mark for mark in self._mine(ClaimKind.OUTDATED) if mark.service == service]
@@ -215,6 +241,7 @@ class _Planner:
         is_deleted = not all(volume.locations or volume.storage is Storage.CONTAINER for volume in written)
         if is_deleted and (container.is_removed or not container.runs):
             return
+        # A container that 0.16 has allowed here goes on, with a shared claim that displaces no other host.
         if container.is_tolerated and not ((is_owner and written) or marks or self._seen.is_ephemeral):
             if written or foreign:
                 shared = structs.replace(self._new_claim(container), generation=FIRST, is_shared=True)
@@ -244,8 +271,11 @@ class _Planner:
         )
 
     def _extend(self, container: LocalContainer, volumes: list[Volume]) -> None:
-        """Add a container's volumes to the claim of its service. The claim follows a new container name or
-        host name, but keeps the old one too while another host knows the service by it."""
+        """Add a container's volumes to this host's claim on its service.
+
+        A claim's subject includes the ``container_name`` and ``hostname``, for hosts with 0.16. If these have
+        changed, the service gets a claim with the new subject. The old claim stays while it is held.
+        """
         own = [claim for claim in self._mine(ClaimKind.DATA) if claim.service == container.service]
         best = max(own, key=lambda claim: (rank(claim), claim.subject == container.subject))
         extended = with_volumes(best, _merged(*map(volumes_of, own), volumes))
@@ -264,18 +294,23 @@ class _Planner:
                 self._drop(claim)
 
     def _located(self, mount: Mount) -> Volume:
+        """The mount's volume with its location on this host, or without one if its directory is missing."""
         directory = self._seen.directories.get(mount.source)
         return structs.replace(mount.volume, locations=(directory.location,) if directory else ())
 
     # -- ageing and ends -------------------------------------------------------------------------------------
 
     def _age_or_end(self, claim: Claim) -> None:
+        """Drop the volumes of a claim that are gone, and age what remains.
+
+        Deleting all named volumes of a stopped service, as ``down --volumes`` does, ends its whole claim.
+        """
         if claim not in self._owners.standing:  # it waits for a host that may be this host's previous ID
             return
         containers = [each for each in self._seen.containers if each.service == claim.service]
         is_in_use = any(each.runs and each.uses_tulle for each in containers)
         volumes = volumes_of(claim)
-        if not volumes:  # a tolerated reader
+        if not volumes:  # the shared claim of a reader that 0.16 has allowed here
             if not containers and self._is_due(("unused", claim.key), KEPT_SECONDS):
                 self._drop(claim)
             return
@@ -290,12 +325,17 @@ class _Planner:
             self._put(aged(current, self._is_due, is_in_use=is_in_use, has_contact=self._seen.has_contact))
 
     def _is_held(self, claim: Claim) -> bool:
-        """Whether another host's copy would take over without this claim. 0.16 never marks its copies."""
+        """Whether a claim must stay, because another host's losing copy would take over without it.
+
+        That is so until the other host has stored its mark. A host with 0.16 never does, so its second copy
+        holds the claim for as long as that copy runs.
+        """
         marked = {(mark.host, mark.service) for mark in self._owners.outdated()}
         unmarked = {service for _, service in self._seen.cut_off_elsewhere - marked}
         return bool(self._owners.overruled_by(claim)) or claim.service in unmarked
 
     def _is_gone(self, volume: Volume) -> bool:
+        """Whether a volume is known to be deleted. An anonymous volume is gone with its last container."""
         if volume.storage is Storage.CONTAINER:
             existing = (each for each in self._seen.containers if not each.is_removed)
             is_used = any(mount.volume.key == volume.key for each in existing for mount in each.written)
@@ -303,7 +343,7 @@ class _Planner:
         return bool(volume.locations) and self._seen.deleted >= set(volume.locations)
 
     def _is_emptied(self, volume: Volume) -> bool:
-        """Whether an empty directory has replaced it. A copy on another disk is still the same data."""
+        """Whether an empty directory has replaced a volume. A copy on another disk is still the same data."""
         found = [self._seen.directories.get(location.path) for location in volume.locations]
         return bool(found) and all(
             directory is not None
@@ -312,41 +352,51 @@ class _Planner:
             for directory, location in zip(found, volume.locations, strict=True)
         )
 
-    # -- the rest --------------------------------------------------------------------------------------------
+    # -- statements and the name -----------------------------------------------------------------------------
 
     def _update_statements(self) -> None:
-        """Of equal statements, that of the lowest peer ID remains."""
+        """End the lost claims that this host has replaced, and drop the statements that are not needed.
+
+        If several hosts have made the same statement, only the host with the lowest peer ID keeps it.
+        """
         owners = self._owners
         for claim in owners.standing:
             for other in owners.overruled_by(claim) if claim.host == self._me else ():
                 if other in owners.lost and other in owners.beaten:
                     self._put(ending(other))
-        owners, members = self._owners, self._seen.members
+        owners = self._owners
         for own in (*self._mine(ClaimKind.LOST), *self._mine(ClaimKind.ENDED)):
-            about = own.about or own
-            if own.kind is ClaimKind.LOST and about.host in members:  # that host may need it
-                is_needed = not (
-                    owners.endings.of(about) or self._is_due(("back", own.key), KEPT_AFTER_RETURN)
-                )
-            elif about.kind is ClaimKind.OUTDATED:  # until it is back under another peer ID
-                decided = *owners.outdated(), *(each for each in owners.standing if each.generation >= FIRST)
-                here = {location for each in decided for location in each.locations if location.fingerprint}
-                is_needed = bool(about.locations) and not here >= set(about.locations)
-            elif own.kind is ClaimKind.LOST:
-                is_needed = about in owners.standing or about in owners.beaten
-            elif about.host in members:
-                is_needed = any(
-                    (claim.host, claim.key) == (about.host, about.key) and owners.endings.of(claim)
-                    for claim in owners.claims
-                )
-            else:  # the host may return with its data
-                is_needed = about.kind is ClaimKind.DATA
             equal = (each for each in self._others if structs.replace(each, host=self._me) == own)
-            if not is_needed or any(each.host < self._me for each in equal):
+            if not self._is_needed(own, owners) or any(each.host < self._me for each in equal):
                 self._drop(own)
 
+    def _is_needed(self, statement: Claim, owners: DataOwners) -> bool:
+        """Whether a LOST or ENDED statement of this host still has an effect."""
+        about = statement.about or statement
+        is_member = about.host in self._seen.members
+        if (
+            statement.kind is ClaimKind.LOST and is_member
+        ):  # the host is back, and may restore its claim from it
+            return not (owners.endings.of(about) or self._is_due(("back", statement.key), KEPT_AFTER_RETURN))
+        if about.kind is ClaimKind.OUTDATED:  # needed until the copy's host is back under another peer ID
+            decided = *owners.outdated(), *(each for each in owners.standing if each.generation >= FIRST)
+            known = {location for each in decided for location in each.locations if location.fingerprint}
+            return bool(about.locations) and not known >= set(about.locations)
+        if statement.kind is ClaimKind.LOST:  # needed until an ENDED statement or an heir replaces the claim
+            return about in owners.standing or about in owners.beaten
+        if is_member:  # needed until the host has removed the ended claim
+            return any(
+                (claim.host, claim.key) == (about.host, about.key) and owners.endings.of(claim)
+                for claim in owners.claims
+            )
+        return about.kind is ClaimKind.DATA  # the host has left, and may return with its data
+
     def _update_name(self) -> None:
-        """Hosts share a project's name, so these claims never compete."""
+        """Claim a generic project name, such as "app", while the project has its directory on this host.
+
+        Any number of hosts can have such a claim. It only lets ``refusals.name_in_use`` notice an unrelated
+        project with the same name.
+        """
         seen, endings = self._seen, self._owners.endings
         new = Claim(kind=ClaimKind.PROJECT, project=seen.project)
         own = self._own.get(new.key)
@@ -361,15 +411,15 @@ class _Planner:
                 structs.replace(own or endings.renewed(new), detail=running[0].directory, locations=locations)
             )
         elif own is not None and not own.is_confirmed:
-            # A project whose directory is elsewhere, as with DOCKER_HOST, ends with its containers. Not if
-            # other hosts have it too, because it could not return then.
+            # A project whose directory is elsewhere, as with DOCKER_HOST, ends with its containers. The
+            # claim stays if other hosts have the name too, because this host's next start would be refused.
             is_abandoned = not seen.containers and len(self._owners.of_kind(ClaimKind.PROJECT)) == 1
             if seen.deleted >= set(own.locations) if own.locations else is_abandoned:
                 self._drop(own)
 
     @property
     def _owners(self) -> DataOwners:
-        """With the changes so far."""
+        """The index of all claims, including the changes that this plan has made so far."""
         if self._index is None:
             self._index = DataOwners([*self._others, *self._own.values()], self._seen.members)
         return self._index
@@ -402,12 +452,13 @@ class _Planner:
             self._erased.add(claim.previous_host)
 
     def _is_due(self, key: Hashable, seconds: float) -> bool:
+        """See ``claims.IsDue``. A timer that a plan does not ask about is cancelled."""
         self._deadlines[key] = self._old_deadlines.get(key, self._now + seconds)
         return self._now >= self._deadlines[key]
 
 
 def _merged(*groups: Iterable[Volume]) -> list[Volume]:
-    """A later volume replaces an earlier one with its key."""
+    """The volumes of all groups. A later volume replaces an earlier volume with the same key."""
     return list({volume.key: volume for group in groups for volume in group}.values())
 
 

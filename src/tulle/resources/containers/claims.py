@@ -1,15 +1,17 @@
 """The life cycle that all claims share: how they rank, how they age, and how another host ends them.
 
-The rank depends only on the claims, so all hosts agree without a quorum and without comparing clocks. Rival
-claims arise if hosts could not know of each other, as in a partition. The order prefers the copy that is more
-likely to have real data:
+A *claim* (``record.Claim``) is a host's gossiped statement that a Compose service with its data, a project
+name or a published port belongs to a project on that host. Rival claims arise if hosts could not know of each
+other, as in a partition. Their rank depends only on the claims, so all hosts agree on the winner without a
+quorum and without comparing clocks. The order prefers the copy that is more likely to have real data:
 
 1. the higher ``generation``: a user's command beats a first start, which beats a host that joins or returns;
-2. a volume that had files before its container;
-3. the longer ``tenure``;
+2. a volume that had files before its container was created;
+3. the longer ``tenure``, which grows while the service runs;
 4. the lower peer ID.
 
-Only a claim's own host raises its rank, and only while it wins. So two hosts never both think that they lose.
+Only a claim's own host raises its rank, and only while the claim wins. So two hosts never both conclude that
+they have lost.
 """
 
 from collections.abc import Callable, Hashable, Iterable, Sequence
@@ -20,9 +22,10 @@ from tulle.mesh.gossip.numbers import next_version
 from tulle.resources.containers.record import Claim, ClaimKind, Storage, Volume
 
 PROVISIONAL, FIRST = 0, 1
-"""Generations: of a host that has joined or returned with its containers, and of a first start."""
+"""The two lowest generations. A claim is PROVISIONAL if its host has joined or returned with the container,
+and FIRST after a first start in the cluster. Users' commands make higher generations."""
 MAX_TENURE = 10
-"""A claim reaches it after 16 days, and is not written again."""
+"""A claim reaches this tenure after 16 days of use. It then stops ageing, and causes no more gossip."""
 CONFIRMED_AFTER = 10.0
 """Seconds of contact with other hosts after which a provisional claim has met all its rivals."""
 KEPT_SECONDS = 600.0
@@ -30,7 +33,7 @@ KEPT_SECONDS = 600.0
 `up`."""
 
 IsDue = Callable[[Hashable, float], bool]
-"""Whether the condition with this key has lasted for so many seconds."""
+"""A timer: ``is_due(key, seconds)`` is true once successive plans have asked about ``key`` for that long."""
 
 
 def rank(claim: Claim) -> tuple[int, bool, int, int]:
@@ -43,13 +46,16 @@ def winner(claims: Iterable[Claim]) -> Claim | None:
 
 
 def next_generation(claims: Iterable[Claim]) -> int:
-    """The generation that beats these claims, and every first start that is not known yet."""
+    """A generation that beats these claims, and also any first start that this host has not heard of yet."""
     return next_version(max([FIRST, *(claim.generation for claim in claims)]))
 
 
 def aged(claim: Claim, is_due: IsDue, *, is_in_use: bool, has_contact: bool) -> Claim:
-    """A winning claim with the rank that it has earned. The steps of the tenure grow, so that a claim is
-    gossiped only a few times in its life."""
+    """A winning claim with the rank that it has earned by now.
+
+    A provisional claim becomes a first claim after its host ``has_contact`` with the cluster for a while. The
+    tenure of a claim in use rises after 4, 16, 64... seconds, so it is gossiped only a few times in its life.
+    """
     if (
         claim.generation == PROVISIONAL
         and has_contact
@@ -69,29 +75,32 @@ def aged(claim: Claim, is_due: IsDue, *, is_in_use: bool, has_contact: bool) -> 
 
 
 def statement(kind: ClaimKind, about: Claim, host_name: str = "") -> Claim:
-    """A claim of the kind LOST or ENDED."""
+    """This host's statement that the claim ``about`` is LOST or ENDED. It is gossiped as a claim itself."""
     subject = f"{about.host} {about.kind} {about.subject}"
     return Claim(kind=kind, project=about.project, subject=subject, detail=host_name, about=about)
 
 
 def ending(claim: Claim, *, is_released: bool = False) -> Claim:
-    """The statement that ends a claim, even if its host confirms the claim before it hears of that."""
+    """The statement that ends a claim. It also applies if a provisional claim has become a first claim."""
     about = Claim(host=claim.host, kind=claim.kind, project=claim.project, subject=claim.subject)
     about = structs.replace(about, generation=max(claim.generation, FIRST))
     return structs.replace(statement(ClaimKind.ENDED, about), is_released=is_released)
 
 
 class Endings:
-    """An index of the statements of the kind ENDED among some claims."""
+    """Finds the ENDED statements about a claim. Such a statement cancels a claim until the claim's own host
+    has removed it."""
 
     def __init__(self, claims: Iterable[Claim]) -> None:
         self._by_key: dict[tuple[ClaimKind, str, str], list[tuple[Claim, Claim]]] = {}
+        """Pairs of an ended claim and the statement about it, by the key of the ended claim."""
         for claim in claims:
             if claim.kind is ClaimKind.ENDED and claim.about is not None:
                 self._by_key.setdefault(claim.about.key, []).append((claim.about, claim))
 
     def of(self, claim: Claim) -> Claim | None:
-        """The statement that has ended a claim. A replacement takes precedence over a release."""
+        """The statement that has ended a claim, if any. If a user has released the claim and another copy has
+        also replaced it, the result is the statement about the replacement."""
         found = (
             ended
             for about, ended in self._by_key.get(claim.key, ())
@@ -100,7 +109,8 @@ class Endings:
         return min(found, key=lambda ended: ended.is_released, default=None)
 
     def renewed(self, claim: Claim) -> Claim:
-        """A new claim, raised above the ended claims on its subject, which 0.16 still observes."""
+        """A new claim with a generation above all ended claims on its subject. Otherwise, an old statement
+        could end the new claim too, and hosts with 0.16, which ignore statements, could prefer an old one."""
         if not (ended := [about for about, _ in self._by_key.get(claim.key, ())]):
             return claim
         return structs.replace(claim, generation=max(claim.generation, next_generation(ended)))
@@ -110,7 +120,7 @@ class Endings:
 
 
 def with_volumes(claim: Claim, volumes: Iterable[Volume]) -> Claim:
-    """A claim on these volumes, with the fields by which 0.16 understands it."""
+    """The claim with these volumes instead of its own. Also fills in the fields that hosts with 0.16 read."""
     listed = tuple(sorted(volumes, key=lambda volume: (volume.storage is not Storage.NAMED, volume.key)))
     return structs.replace(
         claim,
@@ -128,10 +138,11 @@ def is_from_before(claim: Claim) -> bool:
 
 
 def volumes_of(claim: Claim) -> Sequence[Volume]:
-    """The data of a claim or notice.
+    """The volumes that a claim is about, whichever release has written it.
 
-    0.16 lists keys and locations separately. If it is not clear where a volume is, the volume gets all
-    candidates, and so lasts until they are all deleted or its next container shows the right one.
+    A claim of 0.16 has separate lists of volume keys and of locations, which this pairs by their paths. A
+    volume without a clear match gets all possible locations. It then stays claimed until all of them are
+    deleted, or until its next container shows the right location.
     """
     if claim.volumes is not None:
         return claim.volumes
@@ -162,4 +173,5 @@ def _shown_directory(key: str, claim: Claim) -> str:
 
 
 def covers(claim: Claim, volume: Volume) -> bool:
+    """Whether any of a claim's volumes is the same data as ``volume``."""
     return any(map(volume.overlaps, volumes_of(claim)))

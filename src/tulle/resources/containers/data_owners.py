@@ -1,8 +1,9 @@
-"""Says which host owns each service and volume of a project, and what stops a container on another host.
+"""Says which host owns each service and volume of a project, and why another host must not run a container.
 
-A claim covers a service together with the volumes that it writes to. The claims are taken in the order of
-their rank. A claim *stands* unless a better claim of another host has its service, or better claims have all
-its volumes. So one host wins a service as a whole, even if the service shares a volume with others.
+A claim on data covers a service together with the volumes that the service writes to. The claims are taken in
+the order of their rank. A claim is *beaten* if a better claim of another host has its service, or if better
+claims have all its volumes. Otherwise it *stands*. So one host wins a service as a whole, even if the service
+shares a volume with a service on another host.
 """
 
 from collections.abc import Iterable, Iterator, Sequence, Set
@@ -16,14 +17,16 @@ from tulle.resources.containers.record import Claim, ClaimKind, Storage, Volume
 
 
 class Cause(Enum):
+    """Why a host must not use its copy of a volume."""
+
     ELSEWHERE = auto()
     """Another host owns the service or the volume."""
     LOST = auto()
-    """Its owner has left the cluster."""
+    """The owner has left the cluster."""
     OUTDATED = auto()
-    """No host owns it, but this host's copy has lost earlier."""
+    """No host owns the volume, but this host's copy has lost its claim earlier."""
     UNCLAIMED = auto()
-    """No host owns it, but another host has files in it."""
+    """No host owns the volume, but another host has files in its copy."""
 
 
 class Obstacle(NamedTuple):
@@ -49,11 +52,12 @@ class DataOwners:
         }
         """The claims on data of hosts that have left, each with the name of its host."""
         on_data = [*self.of_kind(ClaimKind.DATA), *self.lost]
+        # The claims of a previous peer ID are ignored once their host has inherited them.
         inherited = {(claim.previous_host, claim.service) for claim in on_data}
         self.standing: list[Claim] = []
         """The claims in effect, the best one first."""
         self.beaten: list[Claim] = []
-        self._owned_volumes: list[tuple[Claim, list[Volume]]] = []
+        self._owned_volumes: list[tuple[Claim, list[Volume]]] = []  # the volumes that each claim has won
         for claim in sorted(on_data, key=lambda claim: (rank(claim), claim.subject), reverse=True):
             if (claim.host, claim.service) not in inherited and not self.endings.of(claim):
                 kept = self.kept_volumes(claim)
@@ -71,7 +75,10 @@ class DataOwners:
         return [claim for claim, volumes in self._owned_volumes if any(map(volume.overlaps, volumes))]
 
     def outdated(self, host: PeerName | None = None) -> list[Claim]:
-        """The copies that have lost, on one host or on all, except those that a user has only released."""
+        """The marks on copies that have lost their claim, of one host or of all hosts.
+
+        A copy that a user has released, and that no other copy has replaced, is not outdated.
+        """
         marks = self.of_kind(ClaimKind.OUTDATED)
         return [mark for mark in marks if not mark.is_released and host in (None, mark.host)]
 
@@ -90,7 +97,7 @@ class DataOwners:
         return [volume for volume in volumes_of(claim) if not any(covers(other, volume) for other in better)]
 
     def overruled_by(self, claim: Claim) -> list[Claim]:
-        """The claims that lose something to this claim, and whose hosts have not given that up yet."""
+        """The claims that lose their service or a volume to this claim, and whose hosts still gossip them."""
         return [
             other
             for other in (*self.standing, *self.beaten)
@@ -101,11 +108,11 @@ class DataOwners:
     # -- who may run what ------------------------------------------------------------------------------------
 
     def is_owner(self, host: PeerName, service: str) -> bool:
-        """Whether a host may run a service, whatever else it mounts."""
+        """Whether a host has a standing claim on a service, which may then run there with any mounts."""
         return any((claim.host, claim.service) == (host, service) for claim in self.standing)
 
     def obstacle(self, host: PeerName, container: LocalContainer) -> Obstacle | None:
-        """What makes a container a second copy on a host. The owner of its service has no obstacle."""
+        """Why a container that already runs on a host must be cut off; None if it may go on."""
         if self.is_owner(host, container.service):
             return None
         return next(self.foreign_mounts(host, container), None)
@@ -131,8 +138,11 @@ class DataOwners:
     ) -> Obstacle | None:
         """Why a container must not start. ``siblings`` are the project's other containers on the host.
 
-        The owner of a service starts it with a separate copy of another host's volume, and ``status`` reports
-        that. A job that has only one-off containers, such as a backup, would use such a copy unnoticed.
+        This is stricter than ``obstacle``: another host's unclaimed files also stop a first start.
+
+        The owner of a service may start it even with a separate copy of another host's volume, which
+        ``status`` reports. That exception does not apply to a job that has only one-off containers, such as a
+        backup, because they are removed before ``status`` could report them.
         """
         is_owner = self.is_owner(host, container.service)
         members = (each for each in (container, *siblings) if each.service == container.service)
@@ -150,8 +160,11 @@ class DataOwners:
         return None
 
     def _may_be_first(self, host: PeerName, mount: Mount) -> bool:
-        """Whether a mount may be used although another host has files in it. Users copy directories with
-        settings to each host, and fill read-only volumes on each. Other volumes need a user's decision."""
+        """Whether a first start may use a mount although another host has unclaimed files in that volume.
+
+        It may if users have filled the mount on this host too: they copy directories with settings to each
+        host, and fill read-only volumes on each. A writable named volume needs a user's decision.
+        """
         if mount.volume.storage is not Storage.NAMED:
             return mount.has_files
         latecomers = (claim for claim in self.of_kind(ClaimKind.LATECOMER) if claim.host == host)
@@ -163,7 +176,7 @@ class DataOwners:
 
 
 def scratch_keys(containers: Iterable[LocalContainer]) -> set[str]:
-    """The volumes that these containers write to, without keeping data in them."""
+    """The keys of the volumes that these containers use only for logs, caches or a replica's own data."""
     keys: dict[Access, set[str]] = {access: set() for access in Access}
     for container in containers:
         for mount in container.mounts:
@@ -172,13 +185,17 @@ def scratch_keys(containers: Iterable[LocalContainer]) -> set[str]:
 
 
 def _importance(mount: Mount) -> tuple[bool, bool, bool]:
-    """Users copy directories with settings to each host, so a refusal should name another mount."""
+    """The order in which a refusal prefers mounts: writable, named and empty ones first. A directory with
+    files is probably just the settings that users copy to each host."""
     return mount.access is not Access.WRITES, mount.volume.storage is not Storage.NAMED, mount.has_files
 
 
 def _displaces(better: Claim, claim: Claim) -> bool:
-    """Whether one claim takes from another what both cover. What an earlier release has let run side by side
-    stays so until a user's command."""
+    """Whether ``better`` takes from ``claim`` the service or the volumes that both cover.
+
+    Claims that 0.16 allowed side by side, such as those of two services with the same volume, do not displace
+    each other. Only a user's command ends that.
+    """
     if better.host == claim.host or rank(better) < rank(claim) or not volumes_of(better):
         return False
     is_same_subject = better.subject == claim.subject

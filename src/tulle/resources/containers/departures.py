@@ -1,6 +1,7 @@
-"""Decides what remains of a host's claims when it leaves the cluster: its data is lost, not free.
+"""Decides what remains of a host's claims when the host leaves the cluster or is removed.
 
-The entries of a departed host are erased. So each remaining host keeps the claims that still matter as
+Its data is then *lost*, not free: no other host may start the service with an empty volume. But gossip erases
+all entries of a departed host. So each remaining host copies the claims that still matter into LOST and ENDED
 statements of its own, and ``claim_plan`` removes the duplicates later.
 """
 
@@ -23,16 +24,18 @@ def after_departure(
     containers: Sequence[ContainerRecord],
     members: Set[PeerName],
 ) -> list[Claim]:
-    """The claims that this host takes on for one project. The arguments still include the departed host."""
+    """The statements that this host must make about one project. The arguments are the project's state from
+    before the departure, so they still include the departed host."""
     host, owners = departed.host, DataOwners(claims, members)
     kept = [claim for claim in claims if claim.host == host and claim.kind in _STATEMENTS]
     standing = [claim for claim in owners.standing if claim.host == host and volumes_of(claim)]
-    # A host that returns has the lowest generation, so the ranks cannot keep these decisions.
+    # A host that returns has the lowest generation, so its rank no longer shows what it had won or lost. The
+    # losing claims on both sides are therefore ended now.
     kept += [ending(claim) for claim in owners.beaten if claim.host == host]
     kept += [
         ending(other) for claim in standing for other in owners.overruled_by(claim) if other in owners.beaten
     ]
-    # A host that leaves deletes its state, and may join again with its outdated copies.
+    # A host that leaves deletes its state, and may join again with its outdated copies. So keep their marks.
     unmarked = (claim for claim in owners.beaten if claim.host == host)
     marks = [structs.replace(claim, kind=ClaimKind.OUTDATED, subject=claim.service) for claim in unmarked]
     kept += [statement(ClaimKind.LOST, mark, departed.name) for mark in (*marks, *owners.outdated(host))]

@@ -1,9 +1,11 @@
 """Decides what a host tells others about files that it has without a claim.
 
 Such files belong to a project that runs on a bridge, that was down when tulle arrived, or whose backup a user
-has just restored. A *notice* keeps other hosts from starting first, with an empty copy. A volume that another
-host had first is a *latecomer* instead: it mostly has just the files of the image, and must not stop that
-host.
+has just restored. The host gossips a *notice* about them, which is a claim of the kind UNCLAIMED. A notice
+owns nothing, but keeps other hosts from starting first with an empty copy.
+
+A volume that Compose creates while another host already has that data is a *latecomer* instead. It usually
+has just the files that the engine has copied from the image, so it must not stop the host with the real data.
 """
 
 from collections.abc import Iterable
@@ -29,23 +31,22 @@ def notices(owners: DataOwners, seen: Observations, left_over: Iterable[Volume])
     mounts += [*seen.volumes, *(mount for container in seen.containers for mount in container.written)]
     in_use = {mount.volume.key for each in seen.containers if each.runs for mount in each.written}
     new = {mount.volume.key for mount in mounts if mount.is_new}
-    free = scratch_keys(seen.containers) | {
+    scratch = scratch_keys(seen.containers) | {
         mount.volume.key for mount in seen.volumes if mount.access is Access.SCRATCH
     }
     accounted = [claim for claim in own if claim.kind in (ClaimKind.DATA, ClaimKind.OUTDATED)]
     found = []
     for key, mount in {mount.volume.key: mount for mount in mounts}.items():
         is_accounted = any(covers(claim, mount.volume) for claim in accounted)
-        if key in free or is_accounted or mount.volume.storage is Storage.CONTAINER:
+        if key in scratch or is_accounted or mount.volume.storage is Storage.CONTAINER:
             continue
         old, directory = before.get(key), seen.directories.get(mount.source)
         if directory is None:  # it may be on a disk that is not mounted
             found += [old] if old is not None and not seen.deleted >= set(old.locations) else []
         elif directory.has_files or key in in_use:
             volume = structs.replace(mount.volume, locations=(directory.location,))
-            kind = _kind(
-                owners, seen, volume, old if old and old.locations == volume.locations else None, key in new
-            )
+            same_directory = old if old and old.locations == volume.locations else None
+            kind = _kind(owners, seen, volume, same_directory, key in new)
             claim = Claim(host=seen.host, kind=kind, project=seen.project, subject=key, volumes=())
             found.append(with_volumes(claim, [volume]))
     return found
@@ -54,6 +55,8 @@ def notices(owners: DataOwners, seen: Observations, left_over: Iterable[Volume])
 def _kind(
     owners: DataOwners, seen: Observations, volume: Volume, old: Claim | None, is_new: bool
 ) -> ClaimKind:
+    """Whether a volume gets a notice or is a latecomer. ``old`` is the previous plan's claim on the same
+    directory. ``is_new``: Compose has just created the volume."""
     if owners.of_volume(volume):
         return ClaimKind.LATECOMER
     if old is not None:

@@ -10,6 +10,8 @@ from tulle.resources.containers.record import Location, Volume
 
 
 class Access(Enum):
+    """How a container uses a mount."""
+
     WRITES = auto()
     """The container keeps data there."""
     READS = auto()
@@ -29,7 +31,10 @@ class Mount(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class LocalContainer(msgspec.Struct, frozen=True, kw_only=True):
-    """A container of the project on this host. ``subject`` is the subject of its claim."""
+    """A container of the project on this host.
+
+    ``subject`` is the subject of its claim: the service, and any ``container_name`` and ``hostname``.
+    """
 
     id: str
     subject: str
@@ -41,14 +46,16 @@ class LocalContainer(msgspec.Struct, frozen=True, kw_only=True):
     is_one_off: bool = False
     is_replicated: bool = False
     has_older_data: bool = False
+    """One of its named volumes had files before the container was created."""
     has_run: bool = False
     runs: bool = False
     """It runs, or has run since the last plan."""
     uses_tulle: bool = True
+    """It has a tulle network. Other containers neither claim their data nor are cut off."""
     is_found: bool = False
     """It started before this daemon, so possibly outside of this cluster."""
     is_tolerated: bool = False
-    """It ran under a release that saw no data in it, and may go on."""
+    """It already ran under 0.16, which saw no data in it, so it may go on beside the owner."""
     is_removed: bool = False
     """It was removed since the last plan."""
 
@@ -76,6 +83,8 @@ class LocalContainer(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Directory(msgspec.Struct, frozen=True):
+    """A directory that exists on this host."""
+
     location: Location
     has_files: bool
 
@@ -94,14 +103,15 @@ class Observations(msgspec.Struct, frozen=True, kw_only=True):
     """Whether this host is in a cluster with other hosts."""
     containers: Sequence[LocalContainer] = ()
     knows_all_containers: bool = True
+    """False while the mounts of a new container are still unknown: it may use a claimed anonymous volume."""
     volumes: Sequence[Mount] = ()
     """The project's named volumes, including those without a container."""
     directories: Mapping[str, Directory] = {}
-    """By path: those of the mounts and of the claims' locations that exist on this host."""
+    """By path: the directories of the mounts and of the claims that exist on this host."""
     deleted: Set[Location] = frozenset()
     """The locations that are known to be gone. A directory on an unmounted disk is only missing."""
     same_containers: Set[PeerName] = frozenset()
-    """The other hosts whose records have the ID of one of ``containers``."""
+    """The other peer IDs whose records have one of ``containers``: a clone, or this host's previous ID."""
     clones: Set[PeerName] = frozenset()
     """The other machines that are known to have the same directories as this host."""
     cut_off_elsewhere: Set[tuple[PeerName, str]] = frozenset()

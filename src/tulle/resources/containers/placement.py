@@ -32,7 +32,7 @@ from tulle.resources.labels import HOSTS, REPLICATED
 
 
 class Service(msgspec.Struct, frozen=True, kw_only=True):
-    """What the placement needs to know of a service in a Compose file."""
+    """What the placement needs to know about a service in a Compose file."""
 
     name: str
     label: str | None = None
@@ -40,8 +40,9 @@ class Service(msgspec.Struct, frozen=True, kw_only=True):
     mounts: tuple[Mount, ...] = ()
     is_replicated: bool = False
     sockets: frozenset[str] = frozenset()
-    """The volumes that it mounts below /run. ``sources`` are all that it mounts."""
+    """The volume names and host paths that it mounts below /run, where services share Unix sockets."""
     sources: frozenset[str] = frozenset()
+    """The volume names and host paths of all its mounts."""
     attached_to: frozenset[str] = frozenset()
     """The services whose namespaces or volumes it uses."""
     jobs: tuple[str, ...] = ()
@@ -66,6 +67,8 @@ class Service(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Rule(StrEnum):
+    """Which of the module's rules 1 to 5 has placed a service, in that order."""
+
     DATA = "data"
     LABEL = "label"
     NAMED = "named"
@@ -86,6 +89,8 @@ class Placement(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Plan(msgspec.Struct, frozen=True, kw_only=True):
+    """What ``tulle project up`` should do on this host."""
+
     host: str
     """The name of this host."""
     services: list[Placement]
@@ -115,6 +120,7 @@ def groups(services: Sequence[Service]) -> list[list[Service]]:
 
 
 def _ties(one: Service, other: Service) -> bool:
+    """Whether ``one`` uses a namespace of ``other``, or ``other`` mounts the sockets or data of ``one``."""
     if other.name in one.attached_to or one.sockets & other.sources:
         return True
     mounts = () if other.is_replicated else other.mounts
@@ -148,6 +154,7 @@ class _Planner:
         self.warnings: list[str] = []
 
     def decide(self, group: Sequence[Service]) -> dict[str, _Decision]:
+        """Place one group. Returns the decision for each of its services."""
         labelled = [(service, self._listed(service)) for service in group if service.label is not None]
         allowed = set(self._hosts).intersection(*(hosts for _, hosts in labelled))
         if not allowed:
@@ -170,7 +177,11 @@ class _Planner:
     # -- rule 1 ----------------------------------------------------------------------------------------------
 
     def _by_data(self, service: Service, group: Sequence[Service]) -> _Decision | None:
-        """A service's own claim comes first: a group may be split already, as by a shared ./backups."""
+        """Where a service must run because of its own data or its group's; None if no host has any.
+
+        The service's own claim comes first, because a group may already be split between hosts: two databases
+        on different hosts may both mount ./backups.
+        """
         partners = sorted(group, key=lambda one: (one is not service, one.name not in service.attached_to))
         for partner in partners:
             if claims := self._claims(partner):
@@ -204,11 +215,15 @@ class _Planner:
         return self._owners.of_service(service.name) or list(of_mounts)[:1]
 
     def _with_files(self, mounts: Iterable[Mount]) -> set[PeerName]:
+        """The hosts that have unclaimed files in any of these mounts."""
         notices = self._owners.of_kind(ClaimKind.UNCLAIMED)
         return {notice.host for mount in mounts for notice in notices if covers(notice, mount.volume)}
 
     def _refused_here(self, group: Sequence[Service], decided: dict[str, _Decision]) -> dict[str, _Decision]:
-        """Leave out what the daemon would refuse, because Compose would stop at it, and the group with it."""
+        """Leave out a group if the daemon would refuse one of its services, because Compose would stop there.
+
+        The services that this host owns still run.
+        """
         here = [service for service in group if self._me in decided[service.name].hosts]
         containers = [
             LocalContainer(id="", subject=one.name, mounts=one.mounts, is_replicated=one.is_replicated)
@@ -258,6 +273,7 @@ class _Planner:
     # -- rules 2 to 5 ----------------------------------------------------------------------------------------
 
     def _listed(self, service: Service) -> set[PeerName]:
+        """The hosts in a service's label. An unknown name is a warning, or an error if no name is known."""
         label, known = service.label or "", self._names(self._hosts)
         unknown = [name for name in names_in(label) if not any(is_listed(host, name) for host in known)]
         hosts = {host.id for host in self._hosts.values() if is_listed(host.name, label)}
@@ -271,6 +287,7 @@ class _Planner:
         return hosts
 
     def _without_owner(self, group: Sequence[Service], allowed: set[PeerName], has_label: bool) -> _Decision:
+        """Place a group whose data no host owns. ``allowed``: the hosts that all its labels list."""
         names, has_data = {service.name for service in group}, any(service.written for service in group)
         if has_label and (not has_data or len(allowed) == 1):
             labelled = [service.name for service in group if service.label is not None]
@@ -292,7 +309,7 @@ class _Planner:
             for host in allowed - outdated
             if self._hosts[host].connected and not self._hosts[host].is_ephemeral
         }
-        # With a label, "here" would start the data on each listed host.
+        # With a label, the fallback is not this host: each listed host would then start its own copy.
         candidates = usable & with_project or ((usable or allowed) if has_label else {self._me})
         return _Decision({min(candidates, key=self._order)}, Rule.NEW, "new")
 
@@ -303,6 +320,7 @@ class _Planner:
     # -- the result ------------------------------------------------------------------------------------------
 
     def describe(self, service: Service, decided: dict[str, _Decision]) -> Placement:
+        """The service's row in the command's output. ``decided`` has the decisions for all services."""
         decision = decided[service.name]
         notes = [decision.reason.removesuffix(f" of {service.name}")]
         if decision.rule in (Rule.STAYS, Rule.NAMED) and len(decision.hosts) > 1:
@@ -327,6 +345,7 @@ class _Planner:
         )
 
     def is_replaced(self, replica: Replica, hosts: Set[PeerName]) -> bool:
+        """Whether to remove a container from this host, given the ``hosts`` on which its service belongs."""
         if replica.host != self._me or self._me in hosts or replica.has_data:
             return False
         others = (other for other in self._cluster.replicas if other.service == replica.service)

@@ -47,7 +47,7 @@ class PortOwners:
     def blocking(self, port: Port, project: str, host: PeerName) -> Claim | None:
         """The claim that keeps a project's containers on a host from a port; None if they may serve it.
 
-        A project that has lost the port serves it for as long as its host keeps its claim.
+        During a handover, the previous project may serve the port on each host that still has its claim.
         """
         claims = self.claims_on(port)
         if (owner := winner(claims)) is None or owner.project == project:
@@ -61,6 +61,7 @@ class PortOwners:
 
 
 def new_claim(port: Port, project: str) -> Claim:
+    """A project's first claim on a port."""
     return Claim(kind=ClaimKind.PORT, project=project, subject=str(port._replace(affinity=False)))
 
 

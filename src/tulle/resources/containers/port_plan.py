@@ -1,9 +1,10 @@
 """Decides one host's claims on published ports for one project, as a part of ``claim_plan``.
 
-A claim begins when a backend runs, if its project has the port on another host or is first in the port's
-queue. It ends some time after the host's last container with that port was removed. A claim that has lost
-ends immediately, except in a handover by ``tulle project claim``: that has no gap, because the previous
-project serves until the new owner has a ready backend.
+A claim begins when a backend runs here, and its project either owns the port already or is first in the
+port's queue (``resources/port_queue.py``). It ends ``KEPT_SECONDS`` after the host's last container with that
+port was removed. A claim that has lost to another project ends immediately, except after ``tulle project
+claim``. In such a handover, the previous project keeps its claim and serves until the new owner has a ready
+backend.
 """
 
 from collections.abc import Iterable, Mapping, Sequence
@@ -19,7 +20,8 @@ from tulle.resources.port_forms import Port
 from tulle.resources.port_queue import InQueue, first_project
 
 KEPT_WITHOUT_PROJECT = 30.0
-"""Seconds for containers without a project: longer than a restart that recreates one, as with a Quadlet."""
+"""Replaces ``KEPT_SECONDS`` for containers without a project. It is longer than a restart that recreates a
+container, as Podman's Quadlet does."""
 
 
 class PortUse(msgspec.Struct, frozen=True, kw_only=True):
@@ -27,15 +29,16 @@ class PortUse(msgspec.Struct, frozen=True, kw_only=True):
 
     owners: PortOwners = PortOwners(())
     requested: Sequence[Port] = ()
-    """By the labels of its containers, running or not."""
+    """The ports in the labels of the project's containers, running or not."""
     served: Sequence[Port] = ()
+    """The ports of its running backends."""
     queues: Mapping[Port, Sequence[InQueue] | None] = {}
-    """Of the served ports without an owner, and the claimed ports that another project has won. None while
-    a new daemon has not heard from the other hosts."""
+    """The queues of the served ports without an owner, and of the claimed ports that another project has won.
+    A queue is None while a new daemon has not heard from the other hosts."""
 
 
 def port_claims(project: str, own: Iterable[Claim], use: PortUse, is_due: IsDue) -> list[Claim]:
-    """``own`` are the host's present claims on ports for the project."""
+    """The claims on ports that this host should have for a project. ``own`` are its present ones."""
     owners, claims = use.owners, dict[str, Claim]()
     for claim in own:
         if (port := port_in(claim.subject)) is None or owners.endings.of(claim):
@@ -46,7 +49,7 @@ def port_claims(project: str, own: Iterable[Claim], use: PortUse, is_due: IsDue)
         if owner.project == project:
             claims[claim.subject] = aged(_with_rank(claim, owner), is_due, is_in_use=True, has_contact=True)
         elif owner.generation > claim.generation >= FIRST and not _is_ready(owner, use.queues.get(port)):
-            claims[claim.subject] = claim
+            claims[claim.subject] = claim  # a handover is in progress
     for port in use.served:
         new, best = owners.endings.renewed(new_claim(port, project)), owners.owner(port)
         queue = use.queues.get(port)
@@ -62,5 +65,6 @@ def _is_ready(owner: Claim, queue: Sequence[InQueue] | None) -> bool:
 
 
 def _with_rank(claim: Claim, owner: Claim) -> Claim:
-    """All hosts of a project have its best rank, so it keeps that when one of them gives the port up."""
+    """The claim with the rank of its project's best claim. So the project keeps that rank when the host with
+    the best claim gives the port up."""
     return structs.replace(claim, generation=owner.generation, tenure=owner.tenure)

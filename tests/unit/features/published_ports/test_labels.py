@@ -26,7 +26,7 @@ def backend(label: str) -> DesiredBackend:
 @pytest.mark.parametrize("label", ["127.0.0.1:8080,8443", "[2001:db8::7]:80 8443:443", "80,10.0.0.1:81,8443"])
 def test_a_bare_port_after_an_address_publishes_nothing(label: str) -> None:
     refused = backend(label)
-    assert not refused.claims
+    assert not refused.requests
     assert "port 8443/tcp has no address" in str(refused.unapplied[0])
 
 
@@ -40,7 +40,7 @@ def test_a_bare_port_after_an_address_publishes_nothing(label: str) -> None:
 )
 def test_quotation_marks_and_comments_are_ignored(label: str) -> None:
     found = backend(label)
-    assert (list(map(claim_name, found.claims)), found.unapplied) == (
+    assert (list(map(claim_name, found.requests)), found.unapplied) == (
         ["_8443-8443._tcp.web", "_at-7f000001._8080-80._tcp.web"],
         (),
     )
