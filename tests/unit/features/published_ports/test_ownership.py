@@ -138,7 +138,7 @@ async def test_a_port_is_free_some_minutes_after_the_last_container_was_removed(
     await site.wait(1)
     assert not site.refusal("staging")
     own = site.feature._own
-    assert not any((own._ledger._owners, own._deadlines, own.ports._followed, own.ports._requested))
+    assert not any((own._ledger._owners, own._deadlines, own._ports._followed, own._ports._requested))
 
 
 async def test_a_project_that_runs_anyway_waits_until_the_port_is_free(site: Site) -> None:
