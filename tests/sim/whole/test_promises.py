@@ -452,6 +452,10 @@ IN_OTHER_TESTS = (
     Promise.ISOLATED_NAMES,
     Promise.NAME_OWNER,
     Promise.POLICY_OWNER,
+    Promise.ONE_COPY,
+    Promise.NO_OUTDATED_COPY,
+    Promise.OWNER_STARTS,
+    Promise.PORT_OWNER,
 )
 
 
