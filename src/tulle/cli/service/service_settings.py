@@ -18,6 +18,7 @@ from tulle.cli.service.service_options import (
 )
 from tulle.cli.service.settings_file import PASSWORD, SETTINGS, lost, read_settings
 from tulle.cli.session import Session
+from tulle.config.shared_options import INHERITED
 from tulle.environment_file import with_variable
 from tulle.errors import UserError
 from tulle.host.state.atomic_files import replace_file, write_private
@@ -73,7 +74,13 @@ def pending_options(session: Session) -> list[str]:
     from tulle.config.options import is_same
 
     stored = _without_credentials(effective_variables())
-    return [field for field in running | stored if not is_same(field, running.get(field), stored.get(field))]
+    # Only the daemon knows the default of an inherited option, so setting or unsetting one is a change.
+    set_or_unset = (running.keys() ^ stored.keys()).intersection(INHERITED)
+    return [
+        field
+        for field in running | stored
+        if field in set_or_unset or not is_same(field, running.get(field), stored.get(field))
+    ]
 
 
 def _without_credentials(environment: Mapping[str, str]) -> dict[str, Value]:
