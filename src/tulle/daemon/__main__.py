@@ -4,7 +4,7 @@ import gc
 import os
 
 if __name__ == "__main__":
-    gc.disable()  # until all is imported: imports leave no garbage, and looking for it takes long
+    gc.disable()  # until the imports are done: they leave no garbage, and collections would slow them
     from tulle.daemon.main import main
 
-    os._exit(main())  # all is closed and flushed; freeing the modules would delay a restart by 0.1 s
+    os._exit(main())  # main() has closed and flushed everything; a normal exit delays a restart by 0.1 s

@@ -1,7 +1,11 @@
-"""Removes what a daemon left on this machine.
+"""Removes what a daemon left on this machine: its kernel objects and its saved state.
 
-A reset uses ``remove_from_kernel`` with and without a daemon, and so does a first start that fails. A new
-device or routing rule gets a line there, and a new nftables table one in ``host.firewall.tables``.
+``tulle cluster leave`` (a *reset*) removes both. If no daemon runs, the command calls ``remove_everything``.
+A running daemon calls ``remove_from_kernel`` and ``remove_state`` itself, while it stops. A first start that
+fails also calls ``remove_from_kernel``.
+
+If you add a device or a routing rule to tulle, remove it in ``remove_from_kernel``. A new nftables table only
+needs to be declared in ``host.firewall.tables``.
 """
 
 import asyncio
@@ -84,7 +88,7 @@ def remove_state(options: LaunchOptions) -> None:
     TraefikFiles(options.state_dir).remove()
     if (files := installed_files(options.plugin_name, options.socket)) is not None:
         files.remove()
-    safeguards.forget_encryption(options.state_dir)  # last: until now, a restart needs credentials
+    safeguards.forget_encryption(options.state_dir)  # last, so a partial reset still needs credentials
     log.info("left the cluster; nothing of it remains on this machine")
 
 
@@ -107,7 +111,7 @@ async def remove_unused(options: LaunchOptions) -> int:
 
 
 def _locked_store(options: LaunchOptions) -> closing[Store]:
-    """Its lock keeps a daemon from starting."""
+    """Open the state file. While it is open, its lock keeps a daemon from starting."""
     return closing(Store(Path(options.state_dir) / STATE_FILE))
 
 
@@ -129,7 +133,8 @@ async def remove_from_kernel(options: LaunchOptions) -> None:
     await asyncio.to_thread(host_access.remove_routing_rule)
     await asyncio.to_thread(node_routes.remove, bridge)
     await asyncio.to_thread(forwarding.turn_off)
-    await asyncio.to_thread(tables.remove_all)  # last: two tables tell the steps above which sysctls to reset
+    # The tables go last, because the steps above learn from two of them which sysctls to reset.
+    await asyncio.to_thread(tables.remove_all)
 
 
 def _has_bridge(name: str) -> bool:

@@ -1,4 +1,4 @@
-"""Formats log lines: with control characters escaped, and for journald with priorities."""
+"""Formats the daemon's log lines. Control characters are escaped, and lines for journald get a priority."""
 
 import logging
 import os
@@ -32,7 +32,7 @@ class EscapingFormatter(logging.Formatter):
         return escape_line(super().formatMessage(record))
 
     def format(self, record: logging.LogRecord) -> str:
-        """A traceback keeps its lines."""
+        """Also escape the traceback, if there is one, but keep its line breaks."""
         return escape_lines(super().format(record))
 
 
@@ -40,11 +40,11 @@ class JournalFormatter(EscapingFormatter):
     """Leaves out the time, which the journal adds itself."""
 
     def format(self, record: logging.LogRecord) -> str:
-        """A priority before each line, tracebacks included."""
+        """Put the priority before each line, including the lines of a traceback."""
         return with_priority(record.levelno, super().format(record))
 
 
 def formatter_for(stream: TextIO | None) -> logging.Formatter:
-    """The formatter for log lines on this stream; None is a file."""
+    """The formatter for log lines on this stream. Pass None for a log file."""
     journal = stream is not None and is_journal(stream)
     return JournalFormatter("%(message)s") if journal else EscapingFormatter(PLAIN)

@@ -1,8 +1,10 @@
-"""Checks the options that specify an address of this host.
+"""Checks that this host has the IP addresses that its options specify, such as ``--host`` or ``--http-addr``.
 
 Listeners bind even if their address is missing, and work as soon as it appears. So a renumbered host, or a
-VPN that starts late, does not keep the daemon from starting. Only an address that the previous daemon did not
-use must exist, because it may be a typo.
+VPN that starts late, does not keep the daemon from starting; ``status`` reports the missing address.
+
+A new address must exist at the start, because it may be a typo. To tell which addresses are new, each
+successful start saves its addresses in the state file.
 """
 
 from collections.abc import Sequence
@@ -40,14 +42,18 @@ def refuse_mistyped_addresses(options: LaunchOptions, records: Sequence[Record])
 
 
 def listen_addresses_record(options: LaunchOptions) -> Save:
-    """Save this only after a successful start: if the start fails, ``set`` restores the former options."""
+    """The record of the addresses in these options.
+
+    Save it only after a successful start: if the start fails, ``tulle set`` restores the previous options.
+    """
     return Save("daemon", KEY, msgspec.json.encode(_addresses(options)))
 
 
 def missing_addresses(options: LaunchOptions, peers: tuple[str, ...] = ()) -> list[Problem]:
     """A problem for each option that specifies an address which this host lacks now.
 
-    ``peers``: the peer IDs of the other hosts, whose failures a missing ``--host`` explains.
+    ``peers``: the peer IDs of the other hosts. If the address of ``--host`` is missing, the problem lists
+    them, because it explains why they are unreachable.
     """
     return _without_published_address(options) + [
         Problem(
@@ -61,7 +67,10 @@ def missing_addresses(options: LaunchOptions, peers: tuple[str, ...] = ()) -> li
 
 
 def closed_http_listener(options: LaunchOptions) -> list[Problem]:
-    """An error if ``--http-addr`` stays closed. The API proxy reports its own listeners."""
+    """A problem if the daemon has not opened ``--http-addr``, because any client would gain root access.
+
+    The Docker API proxy reports its own closed listeners.
+    """
     return [
         Problem(Code.LISTENER_CLOSED, "--http-addr is closed", closed.text)
         for closed in closed_listeners(options)
@@ -70,7 +79,10 @@ def closed_http_listener(options: LaunchOptions) -> list[Problem]:
 
 
 def _without_published_address(options: LaunchOptions) -> list[Problem]:
-    """A new host inherits ``--published-addresses``, which may list only addresses of other hosts."""
+    """A problem if this host has no address in ``--published-addresses``.
+
+    That can happen without a typo: a new host inherits the option, which may list only other hosts.
+    """
     subnets = options.published_addresses
     if not subnets or any(subnet.is_loopback for subnet in subnets):
         return []

@@ -1,4 +1,7 @@
-"""Limits repeated log messages."""
+"""Rate-limits the daemon's log, so that a repeating message cannot flood it.
+
+Two limits apply in each time window: one for similar messages, and a higher one for each line of code.
+"""
 
 import logging
 import re
@@ -18,12 +21,15 @@ MAX_PER_LINE = 200
 
 _NUMBERS = re.compile(r"[0-9a-f]*\d[0-9a-f]*")
 _MAX_COUNTED = 1000
+"""With this many counters for similar messages, all are discarded, which bounds the memory."""
 
 
 class _Count(msgspec.Struct):
-    until: float
-    seen: int = 0
-    left_out: int = 0
+    """The messages of one kind in the current window."""
+
+    until: float  # the end of the window
+    seen: int = 0  # messages within the limit
+    left_out: int = 0  # messages above the limit
 
 
 class LogLimit(logging.Filter):
@@ -45,16 +51,21 @@ class LogLimit(logging.Filter):
         line = (record.pathname, record.lineno)
         if len(self._similar) >= _MAX_COUNTED:
             self._similar.clear()
-        similar = self._count(self._similar, (*line, _NUMBERS.sub("#", text[:200])), MAX_SIMILAR)
-        if similar is None or (of_line := self._count(self._by_line, line, MAX_PER_LINE)) is None:
+        dropped_similar = self._count(self._similar, (*line, _NUMBERS.sub("#", text[:200])), MAX_SIMILAR)
+        if dropped_similar is None:
             return False
-        if left_out := similar + of_line:
+        dropped_of_line = self._count(self._by_line, line, MAX_PER_LINE)
+        if dropped_of_line is None:
+            return False
+        if left_out := dropped_similar + dropped_of_line:
             record.msg, record.args = f"{text} (and {left_out} more like this were left out)", None
         return True
 
     def _count(self, counts: dict[object, _Count], kind: object, limit: int) -> int | None:
-        """Count a message. Returns None if it is above the limit. Otherwise, for the first message of a
-        window, how many the previous window has left out; for later messages, 0."""
+        """Count a message of this kind. Returns None if it is above the limit, and must be dropped.
+
+        The first message of a window returns how many messages the previous window dropped. Others return 0.
+        """
         now, left_out = self._clock(), 0
         count = counts.get(kind)
         if count is None or now >= count.until:

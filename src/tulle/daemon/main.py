@@ -1,4 +1,9 @@
-"""The daemon's process: reads its options from standard input and runs."""
+"""The entry point of the daemon's process: sets up logging, signals and threads, and calls ``run_daemon``.
+
+``tulle daemon run`` (the *launcher*) starts this process, and passes the options as JSON on standard input.
+If the daemon runs in the background, the launcher waits for it: the daemon closes its standard output when it
+is ready, or prints there why it cannot start.
+"""
 
 import asyncio
 import contextlib
@@ -30,7 +35,7 @@ LOG_BYTES, LOG_FILES = 10_000_000, 3
 THREADS = 16
 """Threads for blocking calls, some of which may wait for a name server."""
 MORE_THREADS = 8
-"""Further threads that the limits must allow: each call in a container's namespace starts its own."""
+"""Further threads that the system's limits must allow: each call in a container's namespace starts one."""
 
 
 def main() -> int:
@@ -67,7 +72,8 @@ def main() -> int:
             return _failed(f"the daemon cannot run: {lack}", background)
         return _failed(f"internal error; the daemon stops: {error!r}", background, error)
     if by_signal and is_supervised():
-        # systemd restarts the daemon unless it has sent the signal itself. Status 0 would prevent that.
+        # Die by the signal, so that systemd restarts the daemon unless systemd itself has sent the signal.
+        # After exit status 0, there would be no restart.
         signal.signal(signal.SIGTERM, signal.SIG_DFL)
         signal.raise_signal(signal.SIGTERM)
     return 0
@@ -100,7 +106,7 @@ def _set_up_logging(options: LaunchOptions, background: bool) -> None:
 
 
 async def _run(options: LaunchOptions, background: bool) -> bool:
-    """Returns whether a signal has stopped the daemon."""
+    """Finish setting up the process, and run the daemon. Returns whether a signal has stopped it."""
     asyncio.get_running_loop().add_signal_handler(signal.SIGHUP, _ignore_hangup)
     _preload_programs(options.bridge)
     _import_aiohttp()
@@ -113,17 +119,18 @@ async def _run(options: LaunchOptions, background: bool) -> bool:
     gc.enable()
     Check.phase = asyncio.get_running_loop().time() % 1  # so daemons on one clock do not wake together
     ready = asyncio.Event()
-    life = asyncio.ensure_future(
+    heartbeat = asyncio.ensure_future(
         Check("the report to systemd", partial(report_life, ready, workers.works)).finish()
     )
     daemon = asyncio.ensure_future(run_daemon(options, ready))
     until_ready = asyncio.ensure_future(ready.wait())
 
     def abort_start() -> None:
-        if not daemon.cancelling():  # a second signal must not interrupt the undoing
+        if not daemon.cancelling():  # a second signal must not interrupt the cleanup
             daemon.cancel()
 
-    # Until the daemon is ready and installs its own handler. By default, SIGTERM would skip the undoing.
+    # Without a handler, SIGTERM would kill the process before it has cleaned up a partial start. The daemon
+    # replaces this handler when it is ready.
     asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, abort_start)
     try:
         await asyncio.wait({daemon, until_ready}, return_when=asyncio.FIRST_COMPLETED)
@@ -133,7 +140,7 @@ async def _run(options: LaunchOptions, background: bool) -> bool:
         raise
     until_ready.cancel()
     if daemon.cancelled():
-        life.cancel()
+        heartbeat.cancel()
         if background:
             raise UserError("the daemon was stopped during its start")
         logging.getLogger("tulle").info("stopped during the start")
@@ -141,7 +148,7 @@ async def _run(options: LaunchOptions, background: bool) -> bool:
     if background and not daemon.done():
         _close_standard_streams()
     by_signal = await daemon
-    life.cancel()
+    heartbeat.cancel()
     return by_signal
 
 
@@ -160,10 +167,10 @@ def _preload_programs(bridge: str) -> None:
 
 
 def _import_aiohttp() -> None:
-    """Import it without the certificates of this system, which take a tenth of the daemon's start.
+    """Import aiohttp, but keep it from loading the system's CA certificates, as it does at import.
 
-    aiohttp reads them when it is imported. The daemon uses it only for unix sockets, and for the Kubernetes
-    API, which has its own CA.
+    Loading them would take a tenth of the daemon's start. The daemon does not need them: it uses aiohttp only
+    for unix sockets, and for the Kubernetes API, which has its own CA.
     """
     certificates = os.environ.get("SSL_CERT_FILE")
     os.environ["SSL_CERT_FILE"] = os.devnull
@@ -188,7 +195,7 @@ def _start_threads() -> Workers:
     loop = asyncio.get_running_loop()
     assert isinstance(loop, DirectLoop)
     loop.workers = Workers(THREADS)
-    # Only a test, so that too low a thread limit shows at the start.
+    # Start and stop the further threads once, so that a thread limit that is too low shows at the start.
     Workers(MORE_THREADS).close()
     return loop.workers
 

@@ -1,8 +1,8 @@
-"""Tells systemd that the daemon is still starting or stopping, or alive (WatchdogSec).
+"""Sends systemd regular reports that the daemon is still starting, alive (WatchdogSec), or still stopping.
 
-A daemon that hangs stops reporting, and systemd starts it again. That must happen soon, because the DNS
-queries of all containers wait meanwhile. But a restart does not help a daemon that is only slow, so one that
-waits for a CPU or for the disk gets ``PATIENCE``.
+A daemon that hangs stops reporting, and systemd restarts it. That must happen soon, because the DNS queries
+of all containers wait meanwhile. But a restart does not help a daemon that is only slow. So while the event
+loop waits for a CPU or for the disk, a thread (``SlowLoop``) reports in its place, for up to ``PATIENCE``.
 """
 
 import asyncio
@@ -23,14 +23,14 @@ PATIENCE = 120.0
 MAX_CPU_TIME = 3.0
 """Seconds of CPU time without a report, after which the event loop is not slow but in an endless loop."""
 _REPORTS = 5
-"""Reports per timeout."""
+"""The number of reports within the watchdog's timeout or ``EXTENSION``, whichever is shorter."""
 
 
 async def report_life(ready: asyncio.Event, works: Callable[[], bool]) -> None:
-    """Tell systemd that the daemon is alive, and extend its timeouts for the start and the stop; forever.
+    """Tell systemd that the daemon is alive, and extend its timeouts for the start and the stop.
 
-    ``ready`` is set from the end of the start until the stop. ``works``: whether the worker threads have made
-    progress since the last call.
+    Under systemd, this runs until it is cancelled. ``ready`` is set from the end of the start until the stop.
+    ``works`` returns whether the worker threads have made progress since its last call.
     """
     if not is_supervised():
         return
@@ -62,18 +62,20 @@ async def report_life(ready: asyncio.Event, works: Callable[[], bool]) -> None:
 
 
 def _extend_on_slow_machine(watchdog: float, start_time: float) -> None:
-    """Raise the watchdog's timeout to the duration of the start, at most ``PATIENCE``, if that is longer.
+    """If the start took longer than the watchdog's timeout, raise the timeout to that duration.
 
-    On a machine that is so slow, a single call can block all threads for longer than the timeout.
+    On such a slow machine, a single call can block all threads for longer than the original timeout. The new
+    timeout is at most ``PATIENCE``.
     """
     if (timeout := min(start_time, PATIENCE)) > watchdog:
         notify(f"WATCHDOG_USEC={timeout * 1e6:.0f}")
 
 
 class SlowLoop:
-    """A thread that reports for the event loop while that is late because of the CPU or the disk.
+    """A thread that reports to systemd in the event loop's place, while the loop waits for a CPU or the disk.
 
-    Create it in the loop's thread, and call ``has_run`` every ``interval`` seconds.
+    Create it in the loop's thread. The loop calls ``has_run`` every ``interval`` seconds; without these
+    calls, it is considered late.
     """
 
     def __init__(self, interval: float) -> None:
@@ -98,7 +100,7 @@ class SlowLoop:
             ran_at, cpu_time_at_run = self._last_run
             previous_cpu_time, cpu_time = cpu_time, time.clock_gettime(self._cpu_clock)
             if not 1.5 * self._interval < time.monotonic() - ran_at < PATIENCE:
-                continue  # the loop reports for itself, or is too late to be excused
+                continue  # the loop is on time and reports itself, or is so late that it is considered hung
             # The loop has made progress, but has had too little CPU time to be in an endless loop.
             is_starved = previous_cpu_time < cpu_time < cpu_time_at_run + MAX_CPU_TIME
             if is_starved or self._waits_for_disk():
@@ -108,7 +110,7 @@ class SlowLoop:
         """Whether the loop's thread is in uninterruptible sleep (state D in its /proc stat file)."""
         try:
             return self._stat.read_bytes().rpartition(b")")[2].split()[0] == b"D"
-        except OSError:  # this host lacks files or memory, which is no hang either
+        except OSError:  # this host is short of file descriptors or memory, which is not a hang either
             return True
 
 
@@ -118,7 +120,7 @@ def notify_failure(reason: str) -> None:
 
 
 def _watchdog_seconds() -> float | None:
-    """Seconds without a report after which systemd kills the daemon; None: it does not."""
+    """Seconds without a report after which systemd kills the daemon; None if it has no watchdog."""
     text = os.environ.get("WATCHDOG_USEC", "")
-    of_other = os.environ.get("WATCHDOG_PID", str(os.getpid())) != str(os.getpid())
-    return int(text) / 1e6 if text.isdecimal() and int(text) and not of_other else None
+    is_for_other_pid = os.environ.get("WATCHDOG_PID", str(os.getpid())) != str(os.getpid())
+    return int(text) / 1e6 if text.isdecimal() and int(text) and not is_for_other_pid else None

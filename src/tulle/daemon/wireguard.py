@@ -13,12 +13,16 @@ from tulle.node.wireguard_keys import private_key
 
 
 async def choose_wireguard(options: LaunchOptions, host_key: HostKey, *, in_kernel: bool) -> WireguardUse:
-    """Decide by the options and this kernel. ``in_kernel``: whether the kernel data path works."""
+    """Return WireGuard's private key, or the reason why WireGuard is not used.
+
+    It needs a password, the kernel module, and the kernel data path (``in_kernel``: whether that works).
+    """
     has_device = interfaces.index_of(device_name(options.bridge)) is not None
     if not options.password:
         return replace(NO_WIREGUARD, has_device=has_device)
     if options.no_fastdp or not in_kernel:
         return WireguardUse(None, "turned off here" if options.no_fastdp else NO_EBPF, has_device)
     if not await asyncio.to_thread(is_available):
-        return WireguardUse(None, NO_MODULE, True)  # an unloaded module has removed the device
-    return WireguardUse(private_key(host_key.seed), "", True)
+        # A previous daemon may have had a device, which disappeared when the module was unloaded.
+        return WireguardUse(None, NO_MODULE, has_device=True)
+    return WireguardUse(private_key(host_key.seed), "", has_device=True)

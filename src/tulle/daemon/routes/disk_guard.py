@@ -1,7 +1,8 @@
 """Refuses commands while the state cannot be written, before they have changed anything.
 
-Most commands change the memory first, and other hosts hear of that even if the write fails afterwards. So
-every route that does not only read is guarded, including features' routes, unless ``UNGUARDED`` lists it.
+Most commands change the state in memory first, and gossip spreads the change even if the write to disk then
+fails. So every route except GET and HEAD first checks the disk, including the routes of features.
+``UNGUARDED`` lists the exceptions.
 """
 
 from collections.abc import Awaitable, Callable, Iterable
@@ -18,7 +19,7 @@ UNGUARDED = frozenset(
         ("POST", "/reset"),
         ("POST", "/cni"),
         ("POST", "/netavark"),
-        # These delay the start of a container, and undo their own changes after a failed write.
+        # Here the check would delay a container's start. These undo their changes after a failed write.
         ("POST", "/attach"),
         ("POST", "/ip/{id}"),
         ("POST", "/ip/{id}/{ip}/{length}"),
@@ -28,7 +29,7 @@ UNGUARDED = frozenset(
 
 
 def guarded(routes: Iterable[web.RouteDef], check_disk: Callable[[], Awaitable[None]]) -> list[web.RouteDef]:
-    """The same routes, of which the commands first call ``check_disk``, which raises StorageError."""
+    """Wrap the routes that change state, so that they first call ``check_disk`` (raises StorageError)."""
 
     def guard(route: web.RouteDef) -> web.RouteDef:
         if route.method in ("GET", "HEAD") or (route.method, route.path) in UNGUARDED:

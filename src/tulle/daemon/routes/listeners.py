@@ -1,7 +1,9 @@
 """Decides which routes each listener of the HTTP API serves.
 
-``--http-addr`` is another address for the control API, without authentication. ``--status-addr`` and the
-socket of ``--status-group`` have only the routes that read, ``--metrics-addr`` only the metrics.
+- The daemon's unix socket serves the *control API*, which is all routes.
+- ``--http-addr`` serves the control API too, without authentication.
+- ``--status-addr`` and the socket of ``--status-group`` serve only the routes that read.
+- ``--metrics-addr`` serves only the metrics.
 """
 
 from functools import partial
@@ -77,7 +79,7 @@ def status_routes(daemon: Daemon, with_secrets: bool = False) -> list[web.RouteD
 
 
 async def _refuse_trace(_request: web.Request) -> web.Response:
-    """A trace would let any reader scan the ports of containers, past their network policy."""
+    """Respond with 403: a trace would let any client scan containers' ports, past their network policy."""
     raise UserError(
         "a trace sends packets, and this address is read-only; run `tulle trace` or `tulle map` as root", 403
     )
@@ -89,8 +91,10 @@ def _reading_routes(daemon: Daemon, with_secrets: bool) -> list[web.RouteDef]:
 
 
 def metrics_routes(daemon: Daemon) -> list[web.RouteDef]:
+    """The routes of ``--metrics-addr``. Each feature may refuse a client by its IP address."""
+
     async def admit(handler: Handler, request: web.Request) -> web.StreamResponse:
-        client = parse_ip_address(request.remote or "")  # none at a unix socket
+        client = parse_ip_address(request.remote or "")  # None for a client of a unix socket
         for feature in daemon.features:
             if client is not None and (reason := feature.refuses_metrics(client)):
                 raise UserError(reason, 403)

@@ -1,11 +1,15 @@
 """Keeps a machine with a copy of another host's state from taking that host's place.
 
-An ephemeral host gets a new identity if its state file was written on another machine. Such state comes from
-an image that was taken after ``join``. Its clones would share one lease, and allocate the same addresses.
+An ephemeral host gets a new identity if its state file was written on another machine (``renew_if_cloned``).
+Such state comes from a disk image that was taken after ``join``. All machines with that image would otherwise
+share one lease, and allocate the same addresses.
 
-A permanent host keeps its identity, because that is how its backup is restored on another machine. If the
-mesh finds two machines with one peer ID, the loser (``mesh/moves.py``) writes ``CLONE_FILE``, stops,
-and does not start again.
+A permanent host keeps its identity on another machine, because that is how a backup is restored. Such a start
+is a *move*. The move is *pending* until a long-lasting link shows that the previous machine is gone.
+
+If the mesh finds two machines with one peer ID, it compares their moves to decide which is the clone
+(``mesh/moves.py``). The clone writes ``CLONE_FILE`` and stops (``CloneGuard``), and that file keeps it from
+starting again (``refuse_clone``).
 """
 
 import asyncio
@@ -48,14 +52,16 @@ from tulle.problems import Code, Problem
 log = logging.getLogger(__name__)
 
 CLONE_FILE = "clone"
-"""In the state directory. It has the peer ID that belongs to the other machine."""
+"""A file in the state directory of a clone. It contains the peer ID that belongs to the other machine."""
 MOVE_CHECK_INTERVAL = 60.0
 _PROOF_CONTEXT = b"tulle move 1"
 
 
 class CloneGuard(Feature):
-    """Stops the daemon if this machine loses against another machine with its peer ID. It also completes this
-    machine's pending move, and reports the move until then."""
+    """Stops the daemon if another host credibly reports that this machine is a clone.
+
+    It also reports this machine's pending move in ``status``, and saves the move once it is completed.
+    """
 
     def __init__(self, core: Core, identity: Identity) -> None:
         self._core, self._identity = core, identity
@@ -69,9 +75,10 @@ class CloneGuard(Feature):
             self._core.runner.spawn(self._complete_move())
 
     def problems(self) -> list[Problem]:
-        """The note is no warning, because a restore looks like a clone until the original runs too.
+        """A note while this machine's move is pending.
 
-        A host without other hosts cannot complete its move, so its note ends at the next start.
+        It is not a warning, because a restored backup and a clone look alike until the original runs too. A
+        host without other hosts can never complete its move, so it shows the note only until its next start.
         """
         options, hosts = self._core.options, self._core.runner.node.hosts
         if not self._moves().pending or not (self._is_first_start_here or len(hosts.all()) > 1):
@@ -101,9 +108,10 @@ class CloneGuard(Feature):
         self._core.runner.pump_soon()
 
     def _stop_if_credible(self, event: IsClone) -> None:
-        """Stop, and let the next start within this process refuse with the remedy (``refuse_clone``).
+        """Write ``CLONE_FILE`` and restart, so that ``refuse_clone`` ends the process with the remedy.
 
-        If a user removes ``CLONE_FILE``, this machine outranks the winner. Raises OSError.
+        A user may remove the file to declare this machine the real host. For that case, this also stores
+        moves that outrank the other machine. Raises OSError.
         """
         core, identity = self._core, self._identity
         if not is_credible(event.proof, structs.replace(identity, moves=self._moves())):
@@ -119,7 +127,8 @@ class CloneGuard(Feature):
 def move_proof(identity: Identity) -> str:
     """The signed number of this machine's completed moves, as "NUMBER:SIGNATURE"; "" if it has never moved.
 
-    A pending move is included, because it can complete while the link that has carried the proof stays up.
+    Other hosts get this proof in the handshake, and show it to the previous machine if that runs again. A
+    pending move is counted as completed, because it can complete without a new handshake.
     """
     if not any(identity.moves):
         return ""
@@ -129,10 +138,10 @@ def move_proof(identity: Identity) -> str:
 
 
 def is_credible(proof: str, identity: Identity) -> bool:
-    """Whether this machine believes a host that calls it a clone, and shows this ``move_proof``.
+    """Whether to believe a host that calls this machine a clone, and shows the rival's ``move_proof``.
 
-    A machine with a pending move knows that it is a copy, and its original has nothing to prove. Any other
-    machine needs proof that its own host key has signed a later move.
+    A machine with a pending move needs no proof, because it knows that it is a copy. Any other machine needs
+    proof of a later move, signed with the host key that both machines have.
     """
     if identity.moves.pending:
         return True
@@ -169,9 +178,10 @@ async def refuse_clone(options: LaunchOptions, name: PeerName) -> None:
 
 
 def renew_if_cloned(options: LaunchOptions, store: Store, records: list[Record], rng: Random) -> list[Record]:
-    """Return the records to start with: on a clone, with a new peer ID, and without key and cluster state.
+    """Give an ephemeral host a new identity if its state is from another machine. Returns the records.
 
-    Containers keep their records. Their addresses are later claimed again, or replaced. Raises StorageError.
+    The host gets a new peer ID, and loses its host key and the cluster's state. Containers keep their
+    records; their addresses are later claimed again, or replaced. Raises StorageError.
     """
     machine = this_machine()
     if (

@@ -1,5 +1,7 @@
-"""Chooses the password of a starting daemon. A host of an encrypted cluster never starts without one, and a
-new host only with ``--unauthenticated``.
+"""Chooses the password of a starting daemon, and refuses a start that would admit any machine by mistake.
+
+A host of an encrypted cluster never starts without credentials. A new host starts without them only with
+``--unauthenticated``.
 """
 
 from collections.abc import Sequence
@@ -35,22 +37,18 @@ _PLUGIN_IS_NEW = (
 
 
 class Credentials(NamedTuple):
-    """What a host of an encrypted cluster starts with.
+    """What a host of an encrypted cluster starts with."""
 
-    ``password`` None: the host has a join token, or its state has the password.
-
-    ``from_file``: the password comes from the state directory, not from the options.
-    """
-
-    password: bytes | None
-    from_file: bool = False
+    password: bytes | None  # None: the host has a join token, or its state has the password
+    from_file: bool = False  # the password comes from the state directory, not from the options
 
 
 def credentials(options: LaunchOptions, records: Sequence[Record]) -> Credentials | None:
     """The password from the options, or else from the state directory; None for a host of an unauthenticated
     cluster.
 
-    Raises NoCredentials if the host belongs to an encrypted cluster and has no valid password, and UserError.
+    Raises NoCredentials if the host belongs to an encrypted cluster and has no valid password. Raises
+    UserError if a file cannot be read, or the password file is empty.
     """
     given = options.password.encode() if options.password else None
     # These hosts need no password here. ``was_encrypted``: the state file has the cluster's membership.
@@ -58,7 +56,8 @@ def credentials(options: LaunchOptions, records: Sequence[Record]) -> Credential
         return Credentials(given)
     if given is not None and not _was_replaced(given, options, records):
         return Credentials(given)
-    # Only a marker, in a file of its own or in the state, still says that the cluster is encrypted.
+    # The state has no membership, but may have lost it. Two markers show that the cluster is encrypted
+    # nevertheless: a file outside the state directory, and a record in the state.
     is_encrypted = safeguards.is_encrypted(options.state_dir) or any(
         (record.kind, record.key) == (IN_STATE.kind, IN_STATE.key) for record in records
     )
@@ -81,7 +80,7 @@ def require_credentials(options: LaunchOptions, records: Sequence[Record] = ()) 
 
 
 def _was_replaced(password: bytes, options: LaunchOptions, records: Sequence[Record]) -> bool:
-    """Whether the cluster has changed its password since this one, which a revoked host may know.
+    """Whether this is an old password of the cluster, which is unsafe: a revoked host may know it.
 
     This does not apply while the host moves to another cluster.
     """

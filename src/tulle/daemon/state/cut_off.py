@@ -1,10 +1,13 @@
-"""The containers that ``cluster leave`` has disconnected, with the commands that connect them again.
+"""Lists the containers that ``cluster leave`` has disconnected, with the commands that connect them again.
 
-Docker forgets a container's aliases and fixed address when it disconnects the container
-(``disconnectFromNetwork`` in moby 28's daemon/container_operations.go), and ``cluster leave`` deletes the
-database. So this list has its own file, which stays until no container is left in it. tulle connects no
-running container by itself, because the next cluster may not be meant to reach it. A stopped container keeps
-its network settings, and ``ContainerRepair`` gives it the new networks.
+tulle does not reconnect a running container by itself, because the next cluster may not be meant to reach it.
+Instead, ``cluster leave`` and ``status`` show the user these commands. A stopped container needs no command:
+it keeps its network settings, and ``ContainerRepair`` gives it the new networks.
+
+The commands are recorded before the host leaves, because Docker forgets a container's aliases and fixed
+address when it disconnects the container (``disconnectFromNetwork`` in moby 28's
+daemon/container_operations.go). ``cluster leave`` deletes the state file, so the list has a file of its own,
+which stays until the list is empty.
 """
 
 import asyncio
@@ -41,8 +44,8 @@ class CutOff(msgspec.Struct, frozen=True):
     container: Container
     engine: str  # an ``Engine``'s name. DOCKER_NETWORK: Docker has connected it; DOCKER: tulle has
     network: str  # for DOCKER_NETWORK, the name in Docker
-    remedy: str
-    was_stopped: bool = False  # when the host left
+    remedy: str  # how the user connects it again
+    was_stopped: bool = False  # the container was not running when the host left
 
 
 class CutOffContainers:
@@ -51,7 +54,8 @@ class CutOffContainers:
     def __init__(self, state_dir: str) -> None:
         self._state_dir = state_dir
         self._file = Path(state_dir, FILE)
-        self._is_leaving = False  # ``record`` has listed containers that are still connected for a moment
+        self._is_leaving = False
+        """Set by ``record``. Its containers stay connected for a moment, but must remain in the file."""
 
     def read(self) -> list[CutOff]:
         try:
@@ -67,15 +71,17 @@ class CutOffContainers:
         docker: DockerClient | None,
         driver: str,
     ) -> list[str]:
-        """Add the containers of these endpoints, and the stopped ones on the Docker ``driver``'s networks.
+        """Add the containers of these endpoints to the file, and the stopped containers of the ``driver``.
 
-        No error prevents leaving. Instead, the returned lines tell the user what the file lacks.
+        ``driver`` is the name of tulle's Docker driver. An error must not prevent leaving, so errors are
+        returned as warnings for the user.
         """
         self._is_leaving = True
+        # Allow rules without a copy outside the state directory are deleted with the state file.
         warnings = [
             f"the allow rules of {ident[:12]} cannot be kept; do not connect or start it, but create it again"
             f" with the label {shlex.quote(f'{LABEL}={policy.command}')}"
-            for ident, policy in uncopied(policies, self._state_dir).items()  # they end with the database
+            for ident, policy in uncopied(policies, self._state_dir).items()
         ]
         entries = [
             _entry_of_endpoint(endpoint, policies)
@@ -91,7 +97,7 @@ class CutOffContainers:
         if docker is not None and fail_fast_file.exists(driver):  # the driver runs, or has left networks
             try:
                 entries += await _stopped(docker, driver)
-            except UserError as error:  # they lose no settings
+            except UserError as error:  # no warning, because stopped containers lose no settings
                 log.info("cannot list the stopped containers: %s", error)
         latest = {(entry.container.id, entry.network): entry for entry in (*self.read(), *entries)}
         try:
@@ -104,7 +110,7 @@ class CutOffContainers:
         return warnings
 
     async def problems(self, endpoints: Endpoints, inventory: Inventory) -> list[Problem]:
-        """The running containers that are still cut off. Connected and removed ones leave the list."""
+        """Report the running containers that are still cut off, and drop connected and removed ones."""
         entries = self.read()
         remaining = [entry for entry in entries if await _is_cut_off(entry, endpoints, inventory)]
         if remaining != entries and not self._is_leaving:
@@ -153,7 +159,7 @@ def _entry_of_endpoint(endpoint: Endpoint, policies: Mapping[str, StoredPolicy])
 
 
 async def _on_docker_networks(docker: DockerClient, veths: set[str]) -> list[CutOff]:
-    """Raises UserError."""
+    """Entries for the running containers that Docker has connected through these veths. Raises UserError."""
 
     def is_ours(settings: EndpointSettings) -> bool:
         return bool(settings.endpoint) and veth_of(settings.endpoint) in veths
@@ -177,7 +183,7 @@ async def _on_docker_networks(docker: DockerClient, veths: set[str]) -> list[Cut
 
 
 async def _stopped(docker: DockerClient, driver: str) -> list[CutOff]:
-    """Raises UserError."""
+    """Entries for the stopped containers on this driver's networks. Raises UserError."""
     networks = {network.name for network in await list_networks(docker, driver)}
     return [
         CutOff(
@@ -194,6 +200,7 @@ async def _stopped(docker: DockerClient, driver: str) -> list[CutOff]:
 
 
 def _connect_options(name: str, settings: EndpointSettings) -> Iterable[str]:
+    """The flags of ``docker network connect`` that restore these settings of the container ``name``."""
     for alias in dict.fromkeys(settings.aliases or ()):
         if alias != name and not is_truncated_id(alias):
             yield f"--alias={alias}"
@@ -215,8 +222,10 @@ def _is_of_docker(entry: CutOff) -> bool:
 
 
 async def _is_cut_off(entry: CutOff, endpoints: Endpoints, inventory: Inventory) -> bool:
-    """Whether an entry must stay in the list. Containers that were stopped are listed only once, when the
-    host leaves: they kept their network settings."""
+    """Whether an entry must stay in the list.
+
+    A container that was already stopped when the host left does not stay: it has kept its network settings.
+    """
     if entry.was_stopped:
         return False
     if endpoints.of(entry.container.id) and entry.engine != DOCKER_NETWORK.name:
@@ -230,6 +239,10 @@ async def _is_cut_off(entry: CutOff, endpoints: Endpoints, inventory: Inventory)
 
 
 def _runs(entry: CutOff, inventory: Inventory) -> bool:
-    """A stopped Docker container stays in the list, because it would start without its network."""
+    """Whether an entry's container runs, so that ``status`` reports it.
+
+    A Docker container that has stopped since it was cut off is not reported. It still stays in the list,
+    because it would start again without its network.
+    """
     known = inventory.get(entry.container.id)
     return not _is_of_docker(entry) or (known is not None and known.runs)

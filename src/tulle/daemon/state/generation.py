@@ -1,7 +1,8 @@
 """Tells a host that first started with 0.16 or later from a host that was upgraded from an older release.
 
-Stricter defaults apply only to the former, because an upgrade must not cut a host off. The first start stores
-a record. It ends with the state, at ``cluster leave``.
+The stricter defaults of 0.16 do not apply to upgraded hosts, because an upgrade must not cut a host off. A
+new host stores the record ``GENERATION`` at its first start, so a host without that record was upgraded.
+``cluster leave`` deletes the state, and so makes any host new again.
 """
 
 from collections.abc import Sequence
@@ -14,10 +15,10 @@ GENERATION = Record("daemon", "generation", b"0.16")
 
 
 def is_first_start(store: Store, records: Sequence[Record], has_bridge: bool) -> bool:
-    """Whether no daemon has run here. A bridge or a damaged state file shows that one has."""
+    """Whether no daemon has run here. A bridge or a damaged state file shows that a daemon has."""
     return not (has_run(records) or store.lost or has_bridge)
 
 
 def is_upgraded(records: Sequence[Record]) -> bool:
-    """Whether the host first started with 0.15 or older. A host that has lost its state counts as such."""
+    """Whether the host first started with 0.15 or older. Also true for a host that has lost its state."""
     return all((record.kind, record.key) != (GENERATION.kind, GENERATION.key) for record in records)

@@ -23,15 +23,12 @@ _LOCALLY_ADMINISTERED, _MULTICAST = 0x02 << 40, 0x01 << 40
 
 
 class Identity(msgspec.Struct, frozen=True):
-    """Who this host is in its cluster. ``members`` is None in a cluster without a password.
-
-    ``moves``: how often its state was started on another machine.
-    """
+    """Who this host is in its cluster."""
 
     name: PeerName
     host_key: HostKey
-    members: MembersChannel | None
-    moves: Moves = Moves()
+    members: MembersChannel | None  # None in a cluster without a password
+    moves: Moves = Moves()  # how often this host's state was started on another machine
 
 
 def saved_name(records: Iterable[tuple[str, str, bytes]]) -> PeerName | None:
@@ -71,7 +68,8 @@ def saved_bridge(records: Iterable[tuple[str, str, bytes]]) -> str | None:
 def this_machine(files: Iterable[Path] = _MACHINE_FILES, board_serial: Path = _BOARD_SERIAL) -> bytes:
     """A digest that differs between a machine and one with a copy of its disk; empty if there are no ids.
 
-    The digest of the board's serial number is a suffix, so that 0.16's record without it still matches.
+    The board's serial number has its own digest, which is appended. 0.16 stored only the first part, which
+    ``made_elsewhere`` still accepts as a prefix.
     """
     return _digest(files) + _digest([board_serial])
 
@@ -101,7 +99,7 @@ def count_moves(records: Sequence[Record], machine: bytes) -> Moves:
 
 
 def moves_records(moves: Moves) -> list[Record]:
-    """No records for a host that has never moved."""
+    """The records that store these counts; none for a host that has never moved."""
     counts = {_PENDING_MOVES: moves.pending, _COMPLETED_MOVES: moves.completed}
     return [Record(_KIND, key, str(count).encode()) for key, count in counts.items() if any(moves)]
 

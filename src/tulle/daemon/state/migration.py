@@ -26,6 +26,7 @@ _NAMES_AT_STOP, _NAMES_SNAPSHOT, _NAMES_IPV6 = "other-names", "names-snapshot", 
 _NameList = tuple[float, list[tuple[str, PeerName, str, snapshot.Address, int]]]
 """When it was saved, and the rows: name, host, container ID, address and version."""
 _Ipv6List = list[tuple[PeerName, frozenset[int]]]
+"""For each host, the IPv4 addresses whose containers also have IPv6."""
 
 
 class _DockerContainer(msgspec.Struct, frozen=True):
@@ -52,7 +53,7 @@ OLD_KINDS = (
     RecordKind(_NAMES_SNAPSHOT, json_of(_NameList), FROM_OTHERS),
     RecordKind(_NAMES_IPV6, json_of(_Ipv6List), FROM_OTHERS),
 )
-"""The checks that keep damaged records from the conversions."""
+"""How to validate the old kinds of records, so that no damaged record reaches a conversion."""
 
 
 def migrate(records: Sequence[Record]) -> list[Save]:
@@ -113,5 +114,8 @@ def _host_names(records: Sequence[Record]) -> Iterator[Save]:
 
 
 def _container_ports(records: Sequence[Record]) -> Iterator[Save]:
-    """Delete the ports that 0.5 stored by veth. Skipping releases needs a reboot, which removes veths."""
+    """Delete the ports that 0.5 stored by veth.
+
+    Those veths are gone, because an upgrade that skips releases needs a reboot.
+    """
     return (Save(kind, key, None) for kind, key, _ in records if kind == _PORTS)

@@ -1,8 +1,11 @@
 """Detects that a previous daemon used another password.
 
-The kernel's tunnels carry frames without a daemon, and must not continue when the host changes clusters. So
-the VXLAN device has a mark: a slow hash of the password with a salt. Every user can read the mark, but it is
-never on disk. The salt is on disk only, readable for root. Neither reveals anything without the other.
+The kernel's tunnels carry frames even without a daemon, but must not continue when the host changes clusters.
+So each daemon puts a *mark* on the VXLAN device: a slow, salted hash of the password. The next daemon
+compares that mark with its own.
+
+Every user can read the mark, but it is never on disk. The salt is only on disk, where only root can read it.
+Neither reveals anything about the password without the other.
 """
 
 import random
@@ -15,7 +18,7 @@ from tulle.node.records import saved_values
 _KIND, _KEY = "daemon", "salt"
 _SALT_SIZE = 32
 _ROUNDS = 200_000
-"""These take a tenth of a second."""
+"""The iterations of PBKDF2, which take a tenth of a second."""
 
 
 def saved_salt(records: Iterable[tuple[str, str, bytes]]) -> bytes | None:

@@ -2,6 +2,7 @@
 
 The daemon starts anyway, and ``status`` reports the record. A copy is kept under the kind ``damaged:KIND``.
 The record itself is dropped, or, if it guards security, replaced by one that allows nothing.
+``KINDS`` says how to recognize a damaged record of each kind.
 """
 
 import logging
@@ -34,6 +35,7 @@ log = logging.getLogger(__name__)
 
 DAMAGED = "damaged:"
 MAX_REPORTED = 5
+"""The number of damaged records that ``status`` lists individually."""
 
 
 def _deny_all(record: Record) -> bytes:
@@ -59,7 +61,7 @@ KINDS = (
     RecordKind("daemon", lambda record: 0 <= int(record.value) < 1 << 32, key="moves"),
     RecordKind("daemon", lambda record: 0 <= int(record.value) < 1 << 32, key="completed-moves"),
     RecordKind("daemon", lambda record: saved_salt([record]), key="salt"),
-    RecordKind(  # its presence shows that this is not the first start
+    RecordKind(  # kept even if damaged, because its presence shows that this is not the first start
         "daemon",
         json_of(list[str]),
         "if this host stays alone, run `tulle host connect ADDRESS`",
@@ -123,7 +125,7 @@ def load_records(store: Store) -> list[Record]:
 
 
 def _repairs(records: Iterable[Record]) -> tuple[list[Save], list[str]]:
-    """The changes that set the damaged records aside, and a line for each record."""
+    """The changes that set the damaged records aside, and a note for ``status`` about each."""
     changes, notes = [], []
     for record in records:
         kind = next((kind for kind in KINDS if kind.describes(record)), None)
@@ -139,6 +141,7 @@ def _repairs(records: Iterable[Record]) -> tuple[list[Save], list[str]]:
 
 
 def _changed(records: Iterable[Record], changes: Sequence[Save]) -> list[Record]:
+    """The records after applying these changes in memory."""
     values: dict[tuple[str, str], bytes | None] = {(kind, key): value for kind, key, value in records}
     values |= {(change.kind, change.key): change.value for change in changes}
     return sorted(Record(kind, key, value) for (kind, key), value in values.items() if value is not None)

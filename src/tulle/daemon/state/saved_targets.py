@@ -1,10 +1,13 @@
 """Saves the targets: the one list of addresses that the user wants this host to connect to.
 
-``host connect`` and ``host forget`` change the list. A supervisor passes the same peers at each start, so
-these *launch peers* change it only where they differ from the previous start's. After a start with ``a b``
-and ``host forget b``, a start with ``a b c`` has the targets ``c a``.
+``host connect`` and ``host forget`` change the list. The *launch peers* are the peers in the daemon's
+options. A supervisor passes them at each start, which must not undo those commands. So only the difference
+from the previous start's launch peers is applied. For example, after a start with ``a b`` and
+``host forget b``, a start with ``a b c`` has the targets ``c a``.
 
-*Seeds* are the targets that came with a join token, and that no user has chosen.
+Each target is saved with its *preference*, a number that decides which of two connections to one peer is kept
+(``mesh/dialing/configured_targets.py``). *Seeds* are the targets that came with a join token, and that no
+user has chosen.
 """
 
 from collections.abc import Iterable, Mapping, Sequence
@@ -51,7 +54,7 @@ def restored_seeds(
 
 
 def _first_seeds(records: Sequence[Record], targets: Iterable[str], options: LaunchOptions) -> list[str]:
-    """Without saved seeds, as at the first start: the launch peers of a join token."""
+    """The seeds if none are saved, as at the first start: the launch peers, if the host joins by token."""
     has_joined_by_token = was_encrypted(records) and not options.password
     by_token = options.invitation is not None or has_joined_by_token
     return [target for target in targets if by_token and target in options.peers]
@@ -67,7 +70,7 @@ def restored_seen_preference(records: Sequence[Record]) -> int:
 
 
 def has_run(records: Iterable[tuple[str, str, bytes]]) -> bool:
-    """Whether a daemon has started here before. One that refused to start has saved no targets."""
+    """Whether a daemon has started here before. Every start saves the targets, unless it is refused."""
     return any(saved_values(records, *TARGETS))
 
 
@@ -84,7 +87,7 @@ def restored_targets(records: Sequence[Record], peers: Sequence[str] | None) -> 
     if peers is None:
         return targets
     former = _decoded(records, LAUNCH_PEERS, list[str])
-    if former is None:  # without the record, a peer that is a target keeps its place
+    if former is None:  # they were not saved; assume that they were the peers that are already targets
         former = [peer for peer in peers if peer in targets]
     return _with_launch_peers(targets, former, peers)
 
@@ -92,8 +95,11 @@ def restored_targets(records: Sequence[Record], peers: Sequence[str] | None) -> 
 def _with_launch_peers(
     targets: Mapping[str, int | None], former: Sequence[str], peers: Sequence[str]
 ) -> dict[str, int | None]:
-    """Apply the difference between the ``former`` launch peers and ``peers``. New peers go to the front.
-    If the user has reordered the peers, all that are still targets go to the front, in the new order."""
+    """Apply the difference between the ``former`` launch peers and ``peers`` to the targets.
+
+    Removed peers are dropped, and new peers go to the front. If the user has reordered the peers, all peers
+    that are still targets go to the front too, in the new order.
+    """
     is_reordered = [peer for peer in peers if peer in former] != [peer for peer in former if peer in peers]
     front = [peer for peer in peers if peer not in former or (is_reordered and peer in targets)]
     dropped = (set(former) - set(peers)).union(front)

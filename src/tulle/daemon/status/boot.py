@@ -1,4 +1,4 @@
-"""Reports a service that runs now, but would not after a reboot."""
+"""Reports that tulle's systemd service runs now, but is disabled and would not start after a reboot."""
 
 import os
 from pathlib import Path
@@ -11,7 +11,11 @@ _UNIT_DIRECTORIES = ("etc/systemd/system", "usr/lib/systemd/system")
 
 
 def disabled_service(root: Path = Path("/")) -> list[Problem]:
-    """Reads the links that ``systemctl enable`` creates, because a process for each report costs too much."""
+    """A problem if this daemon runs as ``tulle.service``, and that unit is not enabled.
+
+    This looks for the symlinks that ``systemctl enable`` creates. Running ``systemctl`` for each report would
+    cost too much.
+    """
     if not is_supervised() or f"/{_UNIT}\n" not in (root / "proc/self/cgroup").read_text():
         return []
     dependencies = (

@@ -23,8 +23,8 @@ from tulle.report.schema import Report
 
 SUBJECT = Subject("metrics", NoneType, str)
 BURST, PER_SECOND = 8, 2
-"""The rate limit for scrapes of one host. They need no credentials, so they must leave room in that host's
-limit for RPCs."""
+"""The rate limit for scrapes of one other host. That host limits the RPCs that it accepts, and scrapes, which
+need no credentials, must not use up its limit."""
 
 
 class TargetGroup(msgspec.Struct, frozen=True):
@@ -35,7 +35,7 @@ class TargetGroup(msgspec.Struct, frozen=True):
 
 
 class ClusterMetrics:
-    """``report`` returns this daemon's report."""
+    """Fetches other hosts' metrics by RPC, and serves this host's. ``report`` builds this host's report."""
 
     def __init__(self, rpc: Rpc, node: Node, report: Callable[[], Awaitable[Report]]) -> None:
         self._rpc, self._node, self._report = rpc, node, report

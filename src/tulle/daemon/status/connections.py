@@ -1,8 +1,11 @@
-"""Reports the connections of this host, and how peers without one are reached.
+"""Builds the rows of ``tulle status connections``, of which there are three kinds:
 
-The ``traversal`` of a direct path records its attempts, and is ``WORKING`` while the path works. The
-transports of a link are listed best first. The parameter ``path`` is this host's data path, not a path to
-a peer.
+- ``link_report``: a link, with the transport in use. Its transports are listed best first.
+- ``target_reports``: a target without a link, with the reason and the time of the next attempt.
+- ``direct_path_reports``: a peer without a link, to which NAT traversal has tried to open a direct path. The
+  path's ``traversal`` records the attempts, and is ``WORKING`` while the path works.
+
+The parameter ``path`` is this host's data path, not a path to a peer.
 """
 
 from collections.abc import Sequence
@@ -37,7 +40,7 @@ _UNCONNECTED = (TargetState.WAITING, TargetState.CONNECTING, TargetState.RETRYIN
 _USUAL_HANDSHAKE = 1.0
 """Seconds for which a target in its handshake is reported only as a link, without its last failure."""
 _HANDSHAKE_FAILURES = (DialFailure.HUNG, DialFailure.REJECTED)
-"""These are always reported, because a new TCP connection does not show that they have ended."""
+"""These failures are reported even while the target has a new link, because its handshake may fail again."""
 
 _ATTEMPT = {
     TransportState.ESTABLISHED: "standby",
@@ -45,7 +48,7 @@ _ATTEMPT = {
     TransportState.LOST: "failed",
     TransportState.UNUSABLE: "unusable",
 }
-"""The state of a transport that is not in use."""
+"""The word that ``status`` shows for the state of a transport that is not in use."""
 
 
 def link_report(node: Node, path: DataPath, link: LinkView, now: float) -> ConnectionReport:
@@ -57,7 +60,7 @@ def link_report(node: Node, path: DataPath, link: LinkView, now: float) -> Conne
     peer = node.mesh.peers().get(link.peer)
     statuses = node.transports.statuses(link.link, now)
     in_use = node.transports.chosen(link.link) or ""
-    # The transports that would be preferred.
+    # The reason says why each transport that would be preferred is not in use.
     better = takewhile(lambda attempt: attempt[0] != in_use, statuses)
     reason = "; ".join(f"{name}: {status.reason}" for name, status in better)
     encrypted = link.encrypted and not link.both_trusted
@@ -187,8 +190,10 @@ def _attributes(
     reason: str = "",
     transports: Sequence[TransportAttempt] = (),
 ) -> ConnectionAttrs:
-    """The transport in use. ``encrypted``: whether traffic will be encrypted, while no transport works
-    yet."""
+    """Describe the transport ``name``, which is in use.
+
+    While no transport works, ``status`` is None, and ``encrypted`` says whether traffic will be encrypted.
+    """
     if status is None:
         return ConnectionAttrs(name=name, encrypted=encrypted, reason=reason, transports=list(transports))
     return ConnectionAttrs(
@@ -204,14 +209,17 @@ def _attributes(
 
 
 def _with_endpoint(attrs: ConnectionAttrs, address: str, in_kernel: UdpAddress | None) -> ConnectionAttrs:
-    """Add WireGuard's endpoint if that is not the connection's ``address``, and the path MTU to it."""
+    """For WireGuard, add the path MTU, and its endpoint (``in_kernel``) if that differs from ``address``."""
     if attrs.name == WireguardTransport.name and in_kernel is not None and in_kernel.ip != address:
         attrs, address = structs.replace(attrs, endpoint=format_address(in_kernel)), in_kernel.ip
     return _with_path_mtu(attrs, address)
 
 
 def _with_path_mtu(attrs: ConnectionAttrs, address: str) -> ConnectionAttrs:
-    """WireGuard's probes pass in fragments, so only the kernel's route shows which packets fit the path."""
+    """For WireGuard, add the path MTU that the kernel's route to ``address`` has, and fit the MTU to it.
+
+    WireGuard's probes cannot measure the path MTU, because large probes are fragmented and still arrive.
+    """
     if attrs.name != WireguardTransport.name or attrs.mtu is None or (found := path_mtu(address)) is None:
         return attrs
     return structs.replace(

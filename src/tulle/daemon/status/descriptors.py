@@ -7,7 +7,7 @@ import resource
 from tulle.problems import Code, Problem
 
 RESERVE = 32
-"""Free descriptors below which a few concurrent requests would fail."""
+"""With fewer free descriptors than this, a few concurrent requests would be enough to run out."""
 
 
 def few_descriptors() -> list[Problem]:

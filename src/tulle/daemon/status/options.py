@@ -9,7 +9,7 @@ _SETTINGS_REMEDY = "correct it, and run `systemctl restart tulle`"
 
 
 def unapplied_options(options: LaunchOptions) -> list[Unapplied]:
-    """The files that the daemon cannot read, and the mistakes in the settings file at its start."""
+    """Options whose files cannot be read, and the mistakes that the settings file had at the start."""
     files = [
         Unapplied(f"--{flag.replace('_', '-')}", f"is not usable: {reason}", _FILE_REMEDY)
         for flag, reason in unreadable_files(options, FILES).items()

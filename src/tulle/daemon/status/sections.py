@@ -50,8 +50,10 @@ from tulle.report.schema import (
 def router_report(
     node: Node, path: DataPath, now: float, started: float, sleeve: dict[str, int]
 ) -> RouterReport:
-    """Mesh and data path. ``started``: when this daemon started. ``sleeve`` are the counters of that
-    transport.
+    """The section about the mesh and the data path.
+
+    ``started``: when this daemon started, on the same monotonic clock as ``now``. ``sleeve``: the counters of
+    that transport.
     """
     mesh = node.mesh
     config, trees = mesh.config, mesh.routes.trees
@@ -99,8 +101,11 @@ def router_report(
 def ipam_report(
     allocator: Allocator, held: Mapping[str, Sequence[IPv4Interface]], incompatible: Sequence[str] = ()
 ) -> IpamReport:
-    """Address allocation. ``held``: the addresses in use on this host, by holder. ``incompatible``: hosts
-    that were rejected because of another address range."""
+    """The section about address allocation.
+
+    ``held``: the addresses in use on this host, by holder. ``incompatible``: hosts that were rejected because
+    they have another address range.
+    """
     config, status = allocator.config, allocator.status()
     paxos = status.paxos
     return IpamReport(
@@ -225,6 +230,7 @@ def member_reports(members: MembersChannel | None) -> list[MemberReport]:
 
 
 def _origin(hosts: Mapping[bytes, KnownHost], origin: Origin | None) -> dict[str, Any]:
+    """The fields of a ``MemberReport`` that say which host admitted the member; empty if that is unknown."""
     if origin is None or origin.by not in hosts:
         return {}
     by = hosts[origin.by]
@@ -266,7 +272,7 @@ def _peers(mesh: Mesh, versions: PeerVersions) -> list[PeerReport]:
 
 
 def _shown_address(reported: str) -> str:
-    """The address of a connection, in the format of all others. Only an IPv6 address differs in gossip."""
+    """Convert a link's address from gossip to the usual format. Only IPv6 differs: it contains "#"."""
     address = parse_address(reported) if "#" in reported else None
     return reported if address is None else format_address(address)
 
@@ -280,8 +286,11 @@ def _unicast_routes(node: Node) -> list[UnicastRoute]:
 
 
 def _unreachable(node: Node, now: float, started: float) -> list[UnreachableReport]:
-    """The hosts that gossip does not reach. ``forwarding`` ones have no daemon, but their kernel works. If
-    this daemon never reached their daemon, they are reported as last reached at ``started``."""
+    """The hosts that gossip does not reach.
+
+    A host is ``forwarding`` if it has no daemon, but its kernel still forwards. If this daemon has never
+    reached the daemon of such a host, the host is reported as last reached at ``started``.
+    """
     forwarding, wall = node.without_daemon(now), time.time()
     away = (
         dict.fromkeys(forwarding - node.mesh.routes.unicast_all.keys(), started)
@@ -298,11 +307,9 @@ def _unreachable(node: Node, now: float, started: float) -> list[UnreachableRepo
 
 
 def _awaited(node: Node, now: float, started: float) -> list[str]:
-    """The hosts that cannot be reached, but may only be restarting."""
-    owners, reached = (
-        node.ipam.ring.owners if node.ipam is not None else frozenset(),
-        node.datapath.missed_time.last_reached(),
-    )
+    """The hosts that have been unreachable for less than ``ABSENCE``, and so may only be restarting."""
+    owners = node.ipam.ring.owners if node.ipam is not None else frozenset()
+    reached = node.datapath.missed_time.last_reached()
     members = node.members.view.keys.keys() if node.members is not None else frozenset()
     away = (owners | reached.keys() | members) - {node.mesh.self_name} - node.mesh.routes.unicast_all.keys()
     return [format_name(peer) for peer in sorted(away) if now - reached.get(peer, started) < ABSENCE]
