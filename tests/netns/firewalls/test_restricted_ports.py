@@ -38,6 +38,7 @@ CLOSED = {
     "called_chain": iptables("-N no", "-A no -j REJECT", f"{PORT} -j no"),
     "interface": nft('iifname "wi*" tcp dport 8080 drop'),
     "address": nft(f"ip daddr {HERE} tcp dport 8080 drop"),
+    "set_of_addresses": SET + nft("ip daddr != @office tcp dport 8080 drop"),
     "list_of_interfaces": nft("policy drop; iifname tailscale0 tcp dport 8080 accept"),
     "list_for_ipv6": nft("policy drop; ip6 saddr 2001:db8::/32 tcp dport 8080 accept"),
 }
@@ -124,6 +125,8 @@ def test_other_rules_leave_it_open(boxes: Boxes, publish: Publish, name: str) ->
         "policy drop; ip saddr @office tcp dport 8080 accept",
         "ip saddr != @office tcp dport 8080 drop",
         "policy drop; meta mark 7 tcp dport 8080 accept",
+        "ip daddr @office tcp dport 8080 accept; tcp dport 8080 drop",
+        "ip daddr @office accept; tcp dport 8080 drop",
     ],
 )
 def test_a_list_that_cannot_be_copied_fails_closed(boxes: Boxes, publish: Publish, rules: str) -> None:

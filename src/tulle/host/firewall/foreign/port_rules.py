@@ -202,6 +202,9 @@ class _InputChain:
                 )
                 if rule.target:
                     result = walk(rule.target, matched, has_port)
+                if _looks_up_destination(rule):  # the set may lack this address, so only its drops apply
+                    matched &= ~(result.accepted | result.returned)
+                    result = _Outcome(0, 0, result.denied)
                 if not is_certain:  # the rule may not match, so ignore its drops, but keep its accepts
                     matched, result = result.accepted | result.returned, result._replace(denied=0)
                 accepted, denied = accepted | result.accepted, denied | result.denied
@@ -214,6 +217,18 @@ class _InputChain:
 
         accepted, returned, denied = walk(self._base.name, sources.all, is_named=False)
         return _Outcome(accepted if self._base.has_drop_policy else accepted | returned, 0, denied)
+
+    def admits_unknown(self, packet: Packet) -> bool:
+        """Whether the chain may accept this packet by a condition that a ``Restriction`` cannot express."""
+        return any(
+            condition.lookup is not None or condition.field not in (Field.SOURCE, Field.INCOMING)
+            for clients in self.lists(packet)
+            for condition in clients
+        ) or any(
+            _looks_up_destination(rule) and rule.verdict is not Verdict.DROP
+            for rule in self.all_rules()
+            if rule.matches(packet) is not False
+        )
 
     def lists(self, port: Packet) -> Iterator[list[Condition]]:
         """Find the port's allowlists: the rules that name it, and let only some clients pass.
@@ -243,7 +258,7 @@ def _match(rule: ForeignRule, packet: Packet, sources: _Sources, has_port: bool)
     as follows:
 
     - A named set of sources or an ipset counts as empty, so that an unknown allowlist admits no client. A
-      lookup of the destination in a named set counts as true.
+      lookup of the destination in a named set counts as true, and the caller ignores what the rule accepts.
     - An unselective condition, such as a rate limit, makes the match uncertain.
     - Any other condition counts as false. The exception is a return without ``has_port``, whose match is
       uncertain: its condition usually means "for this host", as in the chain ufw-not-local.
@@ -306,12 +321,7 @@ def _restriction(chains: Sequence[_InputChain], ports: PortRange, version: int) 
             found += entries
     if not restricting:
         return None
-    is_incomplete = any(
-        condition.lookup is not None or condition.field not in (Field.SOURCE, Field.INCOMING)
-        for chain in restricting
-        for clients in chain.lists(packet)
-        for condition in clients
-    )
+    is_incomplete = any(chain.admits_unknown(packet) for chain in restricting)
     names = tuple(chain.name for chain in restricting)
     return Restriction(ports, version, tuple(reversed(found)), names, is_incomplete)
 
@@ -326,6 +336,11 @@ def _named_ports(rule: ForeignRule) -> Iterator[range]:
 def _names_port(rule: ForeignRule, packet: Packet) -> bool:
     port = packet[Field.PORT]
     return isinstance(port, range) and any(port.start in span for span in _named_ports(rule))
+
+
+def _looks_up_destination(rule: ForeignRule) -> bool:
+    """Whether a rule applies only to the host's addresses in a named set, which tulle cannot list."""
+    return any(each.field is Field.DESTINATION and each.lookup is not None for each in rule.conditions)
 
 
 def _is_ban(rule: ForeignRule) -> bool:
