@@ -10,9 +10,11 @@ endpoints in the kernel. Work inside a container's network namespace runs in a n
   ``veth``.
 - After a restart: ``alias``, ``existing_veths``, ``applied_settings``, ``weave_veths``.
 - Namespaces: ``namespace``, ``netns_lookup``, ``sandbox_files``.
-- Inside a container: ``interface_setup``, ``interface_requests``, ``reply_routing``, ``ipv6_addresses``,
-  ``mac_change``, ``multicast_route``, ``link_local_addresses``, ``etc_hosts``.
+- Inside a container: ``interface_setup``, ``interface_requests``, ``reply_routing``, ``reply_exemptions``,
+  ``default_routes``, ``ipv6_addresses``, ``mac_change``, ``multicast_route``, ``link_local_addresses``,
+  ``etc_hosts``.
 - Docker's interfaces: ``moved_interfaces``, ``interface_names``, ``borrowed_names``, ``docker_routes``.
 - Docker's ``ports``: ``port_redirect``, ``port_redirect_observe``, ``port_redirect_plan``,
   ``port_redirect_rules``, ``port_replies``, ``hidden_address``, ``gwbridge_guard``.
+- For features: ``port_filter`` (network policy), ``inbound_block`` and ``local_data`` (claims).
 """

@@ -7,7 +7,7 @@ from tulle.host.state.store import Change, Record
 _KIND = "applied-settings"
 
 INTERFACES, DNS = "interfaces", "dns"
-"""The settings of interfaces in containers, and their rules for DNS."""
+"""The groups of settings in a container: those of its interfaces, and its rules that redirect DNS."""
 
 
 class AppliedSettings:

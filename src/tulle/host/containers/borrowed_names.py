@@ -1,5 +1,4 @@
-"""Frees an interface name that a user has asked for, if Docker's interface on ``docker_gwbridge`` already has
-it.
+"""Frees the interface name that a user has asked for, if Docker's interface on ``docker_gwbridge`` has it.
 
 A container with ``ports`` gets that extra interface after its first network, as the first free ``ethN``, for
 example ``eth1``. A later tulle network may ask for ``eth1`` as its ``interface_name``. Docker's interface
@@ -20,11 +19,11 @@ from tulle.host.netlink.requests import KernelRefused, Rtnl
 from tulle.host.netlink.values import Link
 from tulle.networks.endpoints import Container
 
-_LENDER = "gw"  # begins the temporary name of a lender
+_LENDER = "gw"  # the prefix of a lender's temporary name
 
 
 async def taken_names(container: Container) -> set[str]:
-    """The interface names that cannot be borrowed. Raises OSError and UserError."""
+    """The container's interface names, except the name that can be borrowed. Raises OSError and UserError."""
 
     def work(host: Rtnl, inside: Rtnl) -> set[str]:
         lender = find_gwbridge_link(host, inside)
@@ -34,7 +33,10 @@ async def taken_names(container: Container) -> set[str]:
 
 
 async def borrow(container: Container, veth: str, name: str) -> bool:
-    """Free a name. False unless the interface on docker_gwbridge had it. Raises OSError, UserError."""
+    """Free ``name`` for the borrower with this host-side veth. Raises OSError and UserError.
+
+    Returns False, and changes nothing, unless the interface on docker_gwbridge has that name.
+    """
 
     def work(host: Rtnl, inside: Rtnl) -> bool:
         holder, lender = find_link(inside, name), find_gwbridge_link(host, inside)
@@ -51,19 +53,19 @@ def give_back(host: Rtnl, inside: Rtnl, veth: str) -> None:
 
     Usually, the borrower is renamed to free the name, and the lender takes it again.
 
-    The other case: the container was meanwhile connected to a bridge network, so Docker no longer needed the
-    lender, and removed the interface with the lender's former name. That was the borrower. Its veth is then
-    gone, and the default route uses the bridge network's gateway. The lender, which Docker believes to be
-    removed, is deleted instead of renamed.
+    But if the container was meanwhile connected to a bridge network, Docker no longer needed the lender.
+    Docker then removed the interface with the lender's former name, which was in fact the borrower. The signs
+    are that the borrower's veth is gone, and that the default route uses the bridge network's gateway. In
+    that case the lender is deleted, because Docker believes it to be removed.
     """
     if (lender := find_link(inside, _lender_name(veth))) is None:
         return
-    own = find_link(host, veth)
-    if own is None and _has_other_gateway(host, inside):
+    borrower_veth = find_link(host, veth)
+    if borrower_veth is None and _has_other_gateway(host, inside):
         inside.send([netlink.delete_link(lender.index)])
         return
     holder = find_link(inside, lender.alias)
-    if own is not None and holder is not None and holder.index == own.peer:
+    if borrower_veth is not None and holder is not None and holder.index == borrower_veth.peer:
         # The borrower gets the name that it had before Docker moved it. Docker never knew it by the borrowed
         # name, but by the name that Docker chose, which is still its altname.
         _rename(inside, holder.index, waiting_name(veth))
@@ -71,7 +73,7 @@ def give_back(host: Rtnl, inside: Rtnl, veth: str) -> None:
 
 
 def lent_name(link: Link) -> str:
-    """The name that an interface has lent; "" if it is no lender."""
+    """The name that an interface has lent; "" if it is not a lender."""
     return link.alias if link.name.startswith(_LENDER) else ""
 
 

@@ -42,11 +42,13 @@ from tulle.problems import Code
 
 
 class Veths(EndpointRegistry):
+    """The entry point for all changes to the interfaces of containers. Call ``start`` first."""
+
     def __init__(self, config: VethConfig, transport: str = "") -> None:
         """``transport``: the bridge's port towards other hosts, for gratuitous ARP."""
         super().__init__(config)
         self.up_to_date = False
-        """Whether all containers had the current settings at the start, so that nothing changes in them."""
+        """Whether all containers had the current settings at the start. If not, they need ``rejoin``."""
         self._applied = AppliedSettings()  # stores a fingerprint of the settings that all containers have
         self._watchers: list[LinkWatcher] = []
         self._requests = InterfaceRequests(self.endpoints, self.rechecks)  # see ``send_inside``
@@ -63,7 +65,7 @@ class Veths(EndpointRegistry):
     async def start(
         self, find_network: FindNetwork = alias.shared, applied: AppliedSettings | None = None
     ) -> None:
-        """Start to watch, and take over the endpoints that a previous daemon created."""
+        """Start watching the host's links, and take over the endpoints that a previous daemon created."""
         self._applied = applied or self._applied
         # The previous daemon may have used either GSO size, depending on its transports.
         for size in (veth.MAX_GSO_SIZE, veth.SLEEVE_GSO_SIZE):  # ``set_gso_size`` corrects it later
@@ -77,12 +79,13 @@ class Veths(EndpointRegistry):
         if self.has_gateway:
             self.events.changed.subscribe(Subscriber.DEFAULT_ROUTES, self._default_routes.changed)
         found = await asyncio.to_thread(take_over, self.bridge, find_network)
-        for endpoint in await self._with_ipv6(found.connected):  # so that subscribers hear of each once
+        # Read their IPv6 state first, so that subscribers get only one event for each endpoint.
+        for endpoint in await self._with_ipv6(found.connected):
             self.put(endpoint)
         self.announcements.start()
         for endpoint in found.unbridged:  # their veth is not on the bridge
             if await self._rejoin(endpoint) is not None:
-                self.put(endpoint)  # that has failed, but it keeps its addresses
+                self.put(endpoint)  # rejoining has failed, but the endpoint keeps its addresses
         for endpoint in self.endpoints:
             await self.moved_interfaces.identify(endpoint.veth)
         self.check()
@@ -96,10 +99,10 @@ class Veths(EndpointRegistry):
         self.announcements.stop()
 
     async def remove_all(self) -> None:
-        """Remove all endpoints, also those that are not in the list."""
+        """Remove all endpoints on the bridge, even those that are not in the list."""
         for endpoint in self.endpoints:
             self.forget(endpoint.veth)
-        found = await asyncio.to_thread(take_over, self.bridge, alias.shared)  # removes the incomplete ones
+        found = await asyncio.to_thread(take_over, self.bridge, alias.shared)  # deletes incomplete veths
         for endpoint in (*found.connected, *found.unbridged):
             await veth.remove(endpoint.veth)
 
@@ -112,7 +115,7 @@ class Veths(EndpointRegistry):
         wiring: Wiring = USUAL,
         known: Endpoint | None = None,
     ) -> Endpoint:
-        """Connect a container, or add addresses to the endpoint ``known`` and repair that. Raises UserError.
+        """Connect a container, or repair the endpoint ``known`` and add addresses to it. Raises UserError.
 
         An interface that the engine moves stays on this host for now: see ``moved_interfaces``.
         """
@@ -131,14 +134,15 @@ class Veths(EndpointRegistry):
         try:
             made = await veth.attach(container, addresses, self.config, wiring, known)
         except BaseException:
-            if known is not None:  # it may have the new addresses already, so no other may get them
+            if known is not None:  # list the new addresses as in use, because it may have them already
                 possible = tuple(dict.fromkeys([*known.addresses, *addresses]))
                 self.put(replace(known, addresses=possible))
             raise
         self.put(made)
         if made.engine.routed and made.ipv6 and known is None:
             self.check_ipv6_later(made.veth)
-        if not interfaces.is_there(made.veth, made.index):  # its removal was notified before the ``put``
+        # If the container has just exited, the kernel's notification may have come before the ``put``.
+        if not interfaces.is_there(made.veth, made.index):
             asyncio.get_running_loop().call_soon(self._mark_gone, made.index)
         return made
 
@@ -175,7 +179,8 @@ class Veths(EndpointRegistry):
     async def turn_off_ipv6(self, veth_name: str) -> None:
         """Keep IPv6 off at a veth, because the user of its container wants that. Raises OSError, UserError.
 
-        The sysctl does not show this wish, as Docker turns IPv6 off anyway. The caller reads it from Docker.
+        The caller learns this from Docker. The container's sysctl does not show it, because Docker turns IPv6
+        off in every container.
         """
         async with self.locked(veth_name) as endpoint:
             if endpoint is None or veth_name in self.config.without_ipv6:
@@ -183,14 +188,14 @@ class Veths(EndpointRegistry):
             kept = filter(self.endpoints.at, self.config.without_ipv6)  # drops the veths that are gone
             self.config = replace(self.config, without_ipv6=frozenset((*kept, veth_name)))
             endpoint = replace(endpoint, ipv6=False)
-            self.put(endpoint)  # first, because its names are being registered
+            self.put(endpoint)  # before the interface changes, because its DNS names are being registered
             if endpoint.engine.moves_interface:
                 await self.moved_interfaces.complete(veth_name)
             else:
                 await self._connect_again(endpoint)
 
     async def send_inside(self, endpoint: Endpoint, *requests: MakeRequest) -> None:
-        """Send requests inside the container. Failed ones are repeated and reported until it exits."""
+        """Send netlink requests inside the container. Failures are reported, and retried until it exits."""
         await self._requests.send(endpoint, requests)
 
     def exempt_replies(self, endpoint: Endpoint, ports: PortRanges) -> None:
@@ -214,15 +219,16 @@ class Veths(EndpointRegistry):
     async def set_gso_size(self, size: int) -> None:
         """Set the maximum size of superframes (GSO) for new connections, except on Docker's networks.
 
-        The transports can change at any time, so this must not restore routes too: see ``docker_routes``.
+        This changes only the size, and does not configure the interfaces again. It can run at any time, when
+        the transports change, and must not restore routes that ``docker_routes`` has removed for a moment.
         """
         if self.config.gso_size == size:
             return
         was_applied = self._applied.get(INTERFACES) == veth.fingerprint(self.config)
         self.config = replace(self.config, gso_size=size)
         request = partial(netlink.set_link, gso_max_size=size)
-        own = [endpoint.veth for endpoint in self.endpoints if not endpoint.engine.moves_interface]
-        await self.each(own, lambda endpoint: self.send_inside(endpoint, request))
+        veths = [endpoint.veth for endpoint in self.endpoints if not endpoint.engine.moves_interface]
+        await self.each(veths, lambda endpoint: self.send_inside(endpoint, request))
         if was_applied:
             self._applied.put(INTERFACES, veth.fingerprint(self.config))
 
@@ -264,7 +270,7 @@ class Veths(EndpointRegistry):
         try:
             await uncancelled(self._connect(endpoint.container, [], wiring, endpoint))
         except UserError as error:
-            if not netns_lookup.means_gone(error):  # otherwise a running container would lose its addresses
+            if not netns_lookup.means_gone(error):  # ignoring it would cost a running container its addresses
                 raise
 
     async def in_containers(self) -> set[str]:
@@ -277,7 +283,7 @@ class Veths(EndpointRegistry):
     # -- the kernel's notifications --------------------------------------------------------------------------
 
     def _link_removed(self, event: LinkEvent) -> None:
-        """The host has lost a link: a deleted veth, or an inner end that Docker has moved."""
+        """The host has lost a link: a veth was deleted, or Docker has moved an end into a container."""
         if isinstance(event, LinkRemoved):
             self.moved_interfaces.link_left_host(event.name)
             self._mark_gone(event.index)

@@ -1,7 +1,10 @@
-"""Keeps each container's reply routing (``follow_own_routes``) in step with its default route.
+"""Watches the default routes of containers, and updates their routing rules when such a route changes.
 
-No engine reports a route that a container sets itself, as to a VPN. So the daemon listens to the kernel,
-which identifies a container by the id of its network namespace.
+tulle's rules in a container send each reply through the interface of its request. But if the container sets
+its own default route, for example into a VPN, that route must win (``reply_routing.follow_own_routes``).
+
+No engine reports such a route. So the daemon listens to the kernel's notifications, which identify a
+container by the netlink id of its network namespace.
 """
 
 from tulle.errors import UserError
@@ -20,7 +23,7 @@ class DefaultRoutes:
         self._endpoints, self._rechecks = endpoints, rechecks
         self._listener: DefaultRouteNotifications | None = None  # opened for the first container
         self._namespace_of: dict[str, int] = {}
-        """By host-side veth. ``_veths_in`` is the inverse."""
+        """The namespace id of each watched container, by host-side veth. ``_veths_in`` is the inverse."""
         self._veths_in: dict[int, set[str]] = {}
 
     def stop(self) -> None:
@@ -29,6 +32,7 @@ class DefaultRoutes:
         self._listener = None
 
     def changed(self, change: Change) -> None:
+        """Watch the container of a new or moved endpoint, and stop watching for a removed endpoint."""
         before, after = change.before, change.after
         if before is not None and after is not None and _placement(before) == _placement(after):
             return
@@ -53,7 +57,7 @@ class DefaultRoutes:
                 raise
 
     def _watch(self, veth: str) -> bool:
-        """Listen for the container of this host-side veth. False if the interface is in no container."""
+        """Start watching the container of this host-side veth. False if its interface is in no container."""
         endpoint = self._endpoints.at(veth)
         if endpoint is None or not endpoint.container.reference:
             return False

@@ -2,8 +2,10 @@
 
 Docker rejects a new interface if the container has a route to its subnet (``checkRouteConflict`` in moby 28's
 libnetwork/osl/interface_linux.go). So the routes of attached interfaces are removed until Docker has added
-its own. Docker also ignores other interfaces when it chooses a name (``generateIfaceName``), so the driver
-gives it another prefix.
+its own. Docker also ignores attached interfaces when it chooses a name (``generateIfaceName``), so the driver
+gives Docker another name prefix.
+
+As in Docker, a *sandbox* is a container's network namespace. The parameter ``sandbox`` is its file's path.
 """
 
 import logging
@@ -35,14 +37,11 @@ log = logging.getLogger(__name__)
 
 
 class Sandbox(msgspec.Struct, frozen=True):
-    """The network namespace of a container that Docker starts. ``namespace``: its id; empty if it cannot be
-    entered. ``default_gateways``: the gateways of its default routes, "" for a route without one.
-    ``destinations``: the destinations of all its routes.
-    """
+    """The network namespace of a container that Docker starts."""
 
-    namespace: str
-    default_gateways: frozenset[str] = frozenset()
-    destinations: frozenset[IPv4Network | IPv6Network] = frozenset()
+    namespace: str  # its unique id; empty if it cannot be entered
+    default_gateways: frozenset[str] = frozenset()  # of its default routes; "" for a route without a gateway
+    destinations: frozenset[IPv4Network | IPv6Network] = frozenset()  # of its other routes
 
 
 class RemovedRoutes(msgspec.Struct, frozen=True):
@@ -52,7 +51,7 @@ class RemovedRoutes(msgspec.Struct, frozen=True):
     routes: tuple[Any, ...]
 
     async def restore(self) -> None:
-        """Wait for the routes of Docker, and add the removed ones behind them."""
+        """Wait until Docker has added its routes, and then add the removed routes again, behind Docker's."""
         await wait_until(
             lambda: _inside(self.sandbox, self._is_replaced, otherwise=True), ROUTES_TIMEOUT, PAUSE
         )

@@ -61,15 +61,15 @@ class EndpointEvents:
     """All events of endpoints, listed in the order in which they first occur. Features get them as
     ``Feature`` hooks.
 
-    An error of a handler skips the later ones, and fails the request that has caused the event.
+    If a handler raises, the later handlers are skipped, and the request that caused the event fails.
     """
 
     def __init__(self) -> None:
         self.reserving: Event[Reserve] = Event()
         """Entered while a container gets new addresses. It may refuse them (UserError)."""
         self.configured: Event[Callable[[Endpoint, bool], None]] = Event()
-        """tulle has set up a new interface; not for Docker's networks. Called in a thread in the container,
-        with whether its DNS queries are to be redirected."""
+        """tulle has set up a new interface, which it does except on Docker's networks. Called in a thread
+        that is in the container. The second argument says whether to redirect the container's DNS queries."""
         self.veth_created: Event[Callable[[Endpoint], None]] = Event()
         """A new host-side veth is about to be set up. Called in a thread."""
         self.changed: Event[Callable[[Change], None]] = Event()

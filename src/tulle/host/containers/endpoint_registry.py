@@ -24,7 +24,7 @@ _SYSCTL_DELAY = 2.0
 
 
 class EndpointRegistry:
-    """Records what the endpoints are, and changes no interface. The subclass ``Veths`` does that."""
+    """Keeps the list of endpoints. Only the subclass ``Veths`` changes their interfaces."""
 
     def __init__(self, config: VethConfig) -> None:
         self.endpoints = Endpoints()
@@ -53,7 +53,7 @@ class EndpointRegistry:
 
     @asynccontextmanager
     async def locked(self, veth_name: str) -> AsyncIterator[Endpoint | None]:
-        """Hold the lock of the container at a veth. Yields its endpoint as it is then; None if it is gone."""
+        """Lock the container at a veth. Yields the veth's current endpoint; None if it is gone by then."""
         known = self.endpoints.at(veth_name)
         async with self.locks.of(known.lock if known is not None else veth_name):
             yield self.endpoints.at(veth_name)
@@ -61,7 +61,8 @@ class EndpointRegistry:
     async def each(self, veth_names: Iterable[str], work: Callable[[Endpoint], Awaitable[None]]) -> None:
         """Do this work for the endpoints at these veths, with the lock of each.
 
-        The holder of a lock may wait indefinitely for an address, so locked endpoints are handled later.
+        The holder of a lock may wait indefinitely for an address, so this does not wait for locks: an
+        endpoint that is locked now is handled in the background.
         """
 
         async def do(veth_name: str) -> None:
@@ -87,7 +88,7 @@ class EndpointRegistry:
         self._publish(self.endpoints.put(endpoint))
 
     async def describe(self, endpoint: Endpoint) -> None:
-        """Replace what is known of an endpoint, also at its veth. Raises OSError and UserError."""
+        """Like ``put``, and also write the endpoint to its veth's alias. Raises OSError and UserError."""
         self.put(endpoint)
         await veth.describe(endpoint, self.bridge)
 
@@ -108,7 +109,7 @@ class EndpointRegistry:
             handler(endpoint)
 
     def check(self) -> None:
-        """Find the veths that have disappeared. If the links cannot be listed, none counts as gone."""
+        """Mark the endpoints whose veth has disappeared. If the links cannot be listed, nothing changes."""
         try:
             names = dict(socket.if_nameindex())
         except OSError:
@@ -123,7 +124,7 @@ class EndpointRegistry:
             self.put(replace(endpoint, index=0))
 
     async def check_ipv6(self, veth_name: str = "") -> None:
-        """Update ``Endpoint.ipv6``, which other processes can turn off: everywhere, or at this veth."""
+        """Update ``Endpoint.ipv6`` at this veth or at all, because other processes can turn IPv6 off."""
         chosen = [self.endpoints.at(veth_name)] if veth_name else self.endpoints
         checked = [endpoint for endpoint in chosen if endpoint is not None]
         for before, after in zip(checked, await self._with_ipv6(checked), strict=True):
@@ -131,11 +132,12 @@ class EndpointRegistry:
                 self.put(after)
 
     def check_ipv6_later(self, veth_name: str) -> None:
-        """A runtime may apply the sysctls of a container after it is connected."""
+        """Schedule ``check_ipv6``, because a runtime may apply a container's sysctls after connecting it."""
         loop = asyncio.get_running_loop()
         loop.call_later(_SYSCTL_DELAY, lambda: self.tasks.spawn(self.check_ipv6(veth_name)))
 
     async def _with_ipv6(self, endpoints: Sequence[Endpoint]) -> Sequence[Endpoint]:
+        """These endpoints with ``ipv6`` read from the kernel. Unchanged endpoints stay the same objects."""
         if not self.config.ipv6 or not endpoints:
             return endpoints
         return await asyncio.to_thread(ipv6_addresses.current, endpoints)

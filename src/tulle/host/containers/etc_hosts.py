@@ -1,4 +1,7 @@
-"""Replaces entries of a hosts file. It is mounted as a file, so it is changed in place."""
+"""Makes a container's own names resolve to its tulle addresses in its /etc/hosts.
+
+The engine bind-mounts that file into the container, so it must be changed in place.
+"""
 
 from collections.abc import Sequence
 from ipaddress import IPv4Interface
@@ -10,9 +13,10 @@ from tulle.host.state.atomic_files import overwrite_file
 def rewritten_hosts(
     text: str, names: Sequence[str], addresses: Sequence[IPv4Interface], short: str = ""
 ) -> str:
-    """A hosts file in which ``names`` (of the container, the full one first) have only ``addresses``.
+    """The hosts file ``text``, changed so that the container's ``names`` have only these IPv4 ``addresses``.
 
-    ``short`` is a further name of the container, which others may have, too, for example by ``--add-host``.
+    The fully qualified name must come first. ``short`` is a further name for the new entries. Other entries
+    with that name stay, because they may be about another machine, for example from ``--add-host``.
     """
     kept = [line for line in text.splitlines() if not _is_entry_of(line, names)]
     written = " ".join(dict.fromkeys(filter(None, [*names, short])))

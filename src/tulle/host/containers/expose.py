@@ -1,7 +1,7 @@
 """Connects the host itself to the container network: addresses on the bridge, and masquerading.
 
-The state is in the kernel only: exposed addresses are those on the bridge except the DNS server's, and their
-label says whether masquerading and forwarding are off.
+This module keeps its state only in the kernel. Every global IPv4 address on the bridge is *exposed*, which
+leaves out the DNS server's address. The label of an address says whether masquerading and forwarding are off.
 """
 
 import asyncio
@@ -27,12 +27,14 @@ _MAX_LABEL_LENGTH = 15
 
 
 class Exposure:
+    """Adds and removes the host's addresses on the bridge, and keeps the firewall's rules for them."""
+
     def __init__(self, bridge: Bridge, firewall: Firewall) -> None:
         self._bridge = bridge
         self._firewall = firewall
         self._announcer: Announcer | None = None
         self._listed: list[Exposed] = []
-        """The exposed addresses that the firewall has rules for, whoever added them."""
+        """The exposed addresses that the firewall has rules for, including those of other processes."""
         self._added_by_others: set[IPv4Interface] = set()
         """The addresses that were not added by ``expose``; they are not restored if they are removed."""
         self._lock = asyncio.Lock()
@@ -64,7 +66,7 @@ class Exposure:
             self._announcer = None
 
     def restore(self, bridge: Bridge) -> None:
-        """Use a new bridge, after somebody removed the old one."""
+        """Use a new bridge, after the old bridge was removed."""
         self._bridge = bridge
 
     def describe(self) -> list[KernelObject]:
@@ -75,7 +77,7 @@ class Exposure:
         return [exposed for exposed in self._listed if exposed.address not in self._added_by_others]
 
     async def exposed(self) -> list[Exposed]:
-        """The exposed addresses, sorted. If the bridge was removed: those that will be restored."""
+        """The exposed addresses, sorted. While the bridge is missing, returns the last known addresses."""
         try:
             return await asyncio.to_thread(_exposed, self._bridge)
         except KernelRefused as error:
@@ -84,7 +86,7 @@ class Exposure:
             return list(self._listed)
 
     async def update(self) -> None:
-        """Find addresses that others added to the bridge or removed from it."""
+        """Notice addresses that other processes have added to the bridge or removed from it."""
         async with self._lock:
             wanted = self._wanted()
             addresses = {exposed.address for exposed in wanted}
@@ -133,7 +135,7 @@ class Exposure:
 def _exposed(bridge: Bridge) -> list[Exposed]:
     with Rtnl() as rtnl:
         responses = rtnl.dump(netlink.list_addresses(bridge.index))
-    settings = {_label(bridge, *each): each for each in _SUFFIXES}
+    settings = {_label(bridge, *each): each for each in _SUFFIXES}  # (masquerade, forward), by label
     return sorted(
         Exposed(response.ipv4, *settings.get(response.label, (True, True)))
         for response in responses

@@ -1,10 +1,12 @@
 """Restricts a container's interface on ``docker_gwbridge`` to the replies of its ``ports``.
 
 Docker adds that interface to publish ports. tulle hides its address from applications, but any process can
-still bind it, and would then bypass the guards of tulle's bridge and egress gateways. An eBPF program on the
-host-side veth, out of the container's reach, passes only frames from the container's own addresses to the
-host. It tags them, and the host's firewall drops tagged packets that open a connection
-(``firewall.default_gateway``). The program is removed with the veth, so it needs no daemon.
+still bind that address, and would then bypass the checks on tulle's bridge and at egress gateways.
+
+The *guard* is an eBPF program on the interface's host-side veth, out of the container's reach. It passes only
+frames that come from the container's own addresses and go to the host. It tags these frames, and the host's
+firewall drops tagged packets that open a connection (``firewall.default_gateway``). The program is removed
+with the veth, so it needs no daemon.
 """
 
 from collections.abc import Callable
@@ -35,11 +37,14 @@ _SETTINGS = Layout("gwbridge_guard", number("I", int), fields("6s6s4s", Guard))
 
 
 def reconcile(veth: int, wanted: Guard | None, programs: Callable[[], BpfObject]) -> None:
-    """Guard this host-side veth; for None, remove the guard. The thread is on the host. Raises OSError."""
+    """Install the ``wanted`` guard on the host-side veth with this index; for None, remove the guard.
+
+    ``programs`` loads the eBPF programs. The calling thread is in the host's namespace. Raises OSError.
+    """
     attached = filters.attached(veth, Direction.INGRESS)
     with maps_of_programs([attached] if attached else []) as maps:
         actual = Map(maps[_SETTINGS.name].fd, _SETTINGS).get(0) if _SETTINGS.name in maps else None
-    # Keep the container's addresses as first seen: it may have taken a neighbour's addresses since.
+    # Keep the addresses of the first guard: the container may since have taken another container's.
     if actual is not None and wanted is not None:
         wanted = actual._replace(bridge_mac=wanted.bridge_mac)
     if actual == wanted:
@@ -55,11 +60,12 @@ def reconcile(veth: int, wanted: Guard | None, programs: Callable[[], BpfObject]
 def restrict_ipv6_route(inside: Rtnl, index: int, ports: PortRanges) -> None:
     """Keep Docker's IPv6 default route on this interface only for the replies of ``ports``. Raises OSError.
 
-    The route exists if a user has created the bridge with IPv6. The guard would let connections on it time
-    out. Now they take the tulle network's route, or fail immediately if that network has no IPv6.
+    The route exists if a user has created docker_gwbridge with IPv6. Outbound connections over it would time
+    out, because the guard drops them. Without it, they take the tulle network's route, or fail immediately if
+    that network has no IPv6.
     """
     listing = netlink.list_routes(netlink.MAIN_TABLE, index, netlink.FAMILY[6])
     for route in inside.dump(listing) if has_ipv6() else ():
         if route.is_default and (gateway := route.gateway):
             inside.send(reply_routing.replies_of_ports(index, IPv6Address(gateway), ports))
-            inside.send([netlink.delete_route(route)])  # only if replies have their route
+            inside.send([netlink.delete_route(route)])  # a separate call, so it is skipped after an error

@@ -1,8 +1,9 @@
 """Names the interfaces that Docker moves into containers.
 
 A remote driver can only give Docker a prefix, to which Docker appends a number (``Join`` in moby's
-libnetwork/drivers/remote/driver.go, still in 29.7). Other names are set after the move. Docker finds an
-interface by the name that it chose, so that name stays as its altname. The container's end of a veth is:
+libnetwork/drivers/remote/driver.go, still in 29.7). For any other name, tulle renames the interface after the
+move. Docker finds an interface by the name that Docker chose, so that name stays as the interface's *altname*
+(the kernel's alternative name). The container's end of a veth has these names in turn:
 
     tiXXXX               created by tulle, and still on the host: its *waiting name*
     tulle0               after Docker has moved it, with the prefix that tulle gave
@@ -48,8 +49,8 @@ def check(name: str) -> None:
 async def next_docker_name(container: Container) -> str:
     """The first ``ethN`` that Docker 28 considers free. Raises OSError and UserError.
 
-    Docker knows a renamed interface only by the name that Docker chose. For tulle's interface, that is now
-    the altname. For the interface on docker_gwbridge, it is the name that tulle has borrowed.
+    Docker knows a renamed interface only by the name that Docker chose. A tulle interface keeps that name as
+    its altname. The interface on docker_gwbridge keeps it as its alias (``borrowed_names``).
     """
 
     def work(_host: Rtnl, inside: Rtnl) -> str:
@@ -107,8 +108,10 @@ async def rename(endpoint: Endpoint, name: str) -> bool:
 
 
 async def release(endpoint: Endpoint) -> None:
-    """Remove an altname that Docker does not need, and give back the interface's name if it was borrowed from
-    the container's interface on docker_gwbridge. Raises OSError and UserError.
+    """Prepare an interface that Docker is about to move back to the host. Raises OSError and UserError.
+
+    This removes an altname that Docker does not need, because it might be taken on the host. If the
+    interface's name was borrowed from the container's interface on docker_gwbridge, that name is given back.
     """
 
     def work(host: Rtnl, inside: Rtnl) -> None:
@@ -132,7 +135,7 @@ async def has_name(endpoint: Endpoint, names: Collection[str]) -> bool:
 
 
 async def _change(endpoint: Endpoint, change: Callable[[Rtnl, Link], bool]) -> bool:
-    """Call ``change`` in the container, with the link there. False if the link is not in the container."""
+    """Call ``change`` in the container, with the endpoint's interface. False if that is not there."""
 
     def work() -> bool:
         with Rtnl() as host:

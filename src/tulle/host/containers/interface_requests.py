@@ -13,11 +13,14 @@ from tulle.host.netlink.requests import KernelRefused, Request, Rtnl
 from tulle.networks.endpoints import Endpoint, Endpoints
 
 MakeRequest = Callable[[int], Request]
-"""Gets the index of the interface in the container."""
+"""Builds a request from the interface's index in the container."""
 
 
 class InterfaceRequests:
-    """A refusal in one container never reaches the caller, which may serve many. ``rechecks`` reports it."""
+    """Errors are not raised, because the caller may be changing many containers and must continue.
+
+    Instead, ``rechecks`` retries the failed requests, and reports the error.
+    """
 
     def __init__(self, endpoints: Endpoints, rechecks: Rechecks) -> None:
         self._endpoints, self._rechecks = endpoints, rechecks
@@ -30,6 +33,7 @@ class InterfaceRequests:
             self._rechecks.request(self._retry, endpoint.veth)
 
     async def _retry(self, veth_name: str) -> float | None:
+        """Send the failed requests again. Returns the seconds until the next call; None when done."""
         index, endpoint = await veth.index_inside(veth_name), self._endpoints.at(veth_name)
         # The index is 0 until the engine has set the link up, and a link that is down can have no routes.
         if endpoint is not None and index == 0:
@@ -42,7 +46,7 @@ class InterfaceRequests:
 
 
 async def _attempt(endpoint: Endpoint, requests: Sequence[MakeRequest]) -> dict[MakeRequest, Exception]:
-    """Returns the requests that have failed; none if the container has exited."""
+    """Send the requests. Returns the failed ones with their errors; none if the container has exited."""
     try:
         return await run_in_new_thread(partial(_send, endpoint, requests))
     except (OSError, UserError) as error:

@@ -24,9 +24,12 @@ _PATH_MTU_EXPIRES = "10"
 class InterfaceSetup:
     """Builds the netlink requests for the interface with this ``index``.
 
-    ``bridge_mac`` is the MAC address of the host's bridge. ``serves_external_clients``: packets from the
-    interface's addresses may leave through the host to any destination. Replies to external clients need
-    that, but it also gives the container egress, so it is off where Docker's networks deny egress.
+    ``resolver`` is the host's address as DNS server and default gateway, and ``bridge_mac`` the MAC address
+    of the host's bridge. Both are None if DNS is turned off.
+
+    ``serves_external_clients``: packets from the interface's addresses may leave through the host to any
+    destination. Replies to external clients need that. But it also gives the container egress, so it is off
+    where Docker's networks deny egress.
     """
 
     index: int

@@ -26,13 +26,14 @@ from tulle.networks.network import Network
 _MESSAGE = struct.Struct("=BBBBI")  # struct ifaddrmsg
 _ADDRESS, _NAMESPACE = 1, 10  # IFA_ADDRESS, IFA_TARGET_NETNSID
 _PREFIX = PREFIX.network_address.packed[:12]
-_INTERNET = ("192.0.2.1", 9)
+_INTERNET = ("192.0.2.1", 9)  # an arbitrary external address, for looking up a route
 
 
 def settings(interface: str) -> dict[str, str]:
-    """Ignore router advertisements and redirects, and have a link-local address made from the MAC address.
+    """The IPv6 sysctls of a container's interface.
 
-    That address can be used while the kernel still looks for duplicates.
+    It ignores router advertisements and redirects. Its link-local address is derived from the MAC address,
+    and is usable even while the kernel still checks it for duplicates.
     """
     values = {
         "accept_ra": 0,
@@ -47,9 +48,10 @@ def settings(interface: str) -> dict[str, str]:
 def turn_on(interface: str, engine: Engine) -> bool:
     """Turn IPv6 on for an interface in the calling thread's container; False if its user has turned it off.
 
-    Docker turns it off in all containers, which says nothing about the user.
+    Docker turns IPv6 off in all containers. That says nothing about the user's wish, so it is overridden.
     """
-    # A masquerading router would prefer its tunnel's address, because tulle's is deprecated (RFC 6724).
+    # Choose source addresses only from the outgoing interface. Otherwise a container that masquerades for a
+    # tunnel would prefer the tunnel's address, because tulle's address is deprecated (RFC 6724).
     sysctl.write({f"ipv6/conf/{interface}/use_oif_addrs_only": "1"})
     setting = f"ipv6/conf/{interface}/disable_ipv6"
     if engine.disables_ipv6 and sysctl.read(setting) == "1":
@@ -67,7 +69,9 @@ def turn_off(interface: str) -> None:
 def added(
     index: int, addresses: Iterable[IPv4Interface], gateway_mac: str | None, serves_external_clients: bool
 ) -> list[Request]:
-    """Add the IPv6 addresses for these IPv4 addresses to a link, which must be up. See ``InterfaceSetup``.
+    """The requests that add the IPv6 addresses for these IPv4 addresses to a link, with their routes.
+
+    The link must be up. ``InterfaceSetup`` explains ``serves_external_clients``.
 
     ``getaddrinfo`` must still sort IPv4 first (``add_second_choice``): many servers listen on IPv4 only, and
     some clients try only the first address of a name.
@@ -84,7 +88,11 @@ def added(
 
 
 def engine_route(index: int, network: Network) -> list[Request]:
-    """Reach the addresses that ``docker inspect`` shows on the host that created the network."""
+    """A route to Docker's own IPv6 subnet for this network, if there is one.
+
+    On the host that created the network, Docker gives containers a second IPv6 address from that subnet, and
+    ``docker inspect`` shows it.
+    """
     subnet = network.engine_ipv6_subnet
     return [] if subnet is None else [netlink.on_link_route(index, subnet, yielding=True)]
 
@@ -94,8 +102,8 @@ def default_gateway(
 ) -> list[Request]:
     """Add a default route through the host, whose bridge has this MAC address.
 
-    If the host has no route, or gives the network no egress, it rejects packets immediately, and applications
-    try IPv4.
+    The route does no harm if the host has no IPv6 route, or gives the network no egress: the host then
+    rejects the packets immediately, and applications try IPv4.
     """
     if not network.routed or gateway_mac is None or not addresses:
         return []
@@ -134,7 +142,10 @@ def removed(index: int, addresses: Iterable[IPv4Interface]) -> list[Request]:
 
 
 def current(endpoints: Sequence[Endpoint]) -> list[Endpoint]:
-    """These endpoints with their present ``ipv6``. Blocking. Raises OSError."""
+    """These endpoints, with ``ipv6`` set to whether they have all their IPv6 addresses now.
+
+    This blocks. Raises OSError.
+    """
     with Rtnl() as rtnl:
         found = []
         for endpoint in endpoints:
@@ -150,7 +161,7 @@ def current(endpoints: Sequence[Endpoint]) -> list[Endpoint]:
 def _inside(rtnl: Rtnl, link: Link) -> set[bytes]:
     """The IPv6 addresses of the container's end of a pair; none if the container has just exited.
 
-    Many containers are asked, so only what is needed is decoded.
+    This runs for many containers, so it decodes only the addresses from the kernel's response.
     """
     if link.peer_namespace is None or link.peer_namespace < 0:
         return set()

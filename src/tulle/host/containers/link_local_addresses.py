@@ -1,9 +1,9 @@
-"""Keeps a container's IPv4 link-local addresses (``link_local_ips``) apart from its traffic with hosts.
+"""Keeps a container from using its IPv4 link-local addresses (``link_local_ips``) as its default source.
 
 Docker adds them as a /16 (``linkLocalMask`` in moby 28's libnetwork/endpoint.go), which contains the default
-gateway. The kernel prefers a source address in the gateway's subnet (``inet_select_addr``), so DNS queries
-and outbound connections would come from an address that the host cannot reply to. Each address therefore
-becomes a /32, and a route keeps its neighbours reachable.
+gateway 169.254.53.53. The kernel prefers a source address in the gateway's subnet (``inet_select_addr``), so
+DNS queries and outbound connections would come from an address that the host cannot reply to. Each address
+therefore becomes a /32, and a route to the /16 keeps other containers' link-local addresses reachable.
 """
 
 from ipaddress import IPv4Address, IPv4Interface

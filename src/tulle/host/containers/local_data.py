@@ -1,7 +1,8 @@
 """Decides which mounts of a container are *local data*, and later whether that data still exists.
 
 Local data is a volume or bind-mounted directory that only this host has. Shared storage such as NFS,
-single files, and the system's own directories are not. Functions that look at paths are blocking.
+single files, and the system's own directories are not. ``features/claims`` uses the result to tie a service
+to the host that has its data. Functions that look at paths are blocking.
 """
 
 import ctypes
@@ -34,25 +35,25 @@ _SHARED_FILE_SYSTEMS = re.compile(
     r"|fuse\.(ceph(-fuse)?|gcsfuse|glusterfs|juicefs|mfs|rclone|s3fs|seaweedfs|sshfs)"
 )
 _ROOTS = ("", "/proc/1/root")
-"""Where the host's paths are. The daemon has its own /tmp under systemd, and its own root in a container."""
+"""The prefixes under which a path of the host is tried: the daemon's own view, and that of process 1.
+
+The views can differ: the daemon has its own /tmp under systemd, and its own root in a container."""
 _MAX_ENTRIES = 100
-"""Entries of a directory that are examined."""
+"""``has_files`` examines this many directory entries. With more, it assumes that there are files."""
 _PLACEHOLDERS = {".gitignore", ".gitkeep", ".keep"}
 """Files that only make Git keep an empty directory."""
 _AT_FDCWD, _STATX_BTIME, _STATX_SIZE, _BTIME_OFFSET = -100, 0x800, 256, 80
 
 
 class DataMount(msgspec.Struct, frozen=True, omit_defaults=True):
-    """A directory of the host that a container mounts. ``volume`` is its name, or "" for a bind mount.
-    ``target`` is its path in the container. ``is_empty``: it had no files when tulle first saw the
-    container. ``is_from_compose``: Compose has created the volume, and not a user."""
+    """A directory of the host that a container mounts."""
 
-    path: str
-    volume: str = ""
-    target: str = ""
-    is_empty: bool = False
+    path: str  # on the host
+    volume: str = ""  # the volume's name; "" for a bind mount
+    target: str = ""  # the path in the container
+    is_empty: bool = False  # it had no files when tulle first saw the container
     is_read_only: bool = False
-    is_from_compose: bool = False
+    is_from_compose: bool = False  # Compose has created the volume, not a user
 
     @property
     def is_named_volume(self) -> bool:
@@ -69,16 +70,17 @@ def volume_mount(volume: DataMount, driver: str, options: Mapping[str, str]) -> 
 
 
 def local_data(mounts: Iterable[DataMount], project_directory: str) -> tuple[DataMount, ...]:
-    """The mounts that are local data. A missing path is a directory, because the engine creates one."""
+    """The mounts that are local data. A missing path is treated as a directory: the engine creates one."""
     found = set()
     for mount in mounts:
-        # A project may be in a system directory, such as /etc/compose/shop.
+        # Volumes and the project's own directories are data even below a system directory. For example, a
+        # project may be in /etc/compose/shop.
         is_own = mount.volume or (
             project_directory not in ("", "/") and PurePath(mount.path).is_relative_to(project_directory)
         )
         if not is_own and is_system_directory(mount.path):
             continue
-        if _is_shared("", mount.path):  # first, because a look at it hangs while its server is down
+        if _is_shared("", mount.path):  # before ``_find``, which would hang while an NFS server is down
             continue
         root, status = _find(mount.path)
         is_directory = status is None or stat.S_ISDIR(status.st_mode)
@@ -116,7 +118,7 @@ def is_present(path: str) -> bool:
 
 
 def locate(path: str) -> Location | None:
-    """None if the daemon cannot see the path."""
+    """Describe a directory, so that it can be recognized later. None if the daemon cannot see the path."""
     root, status = _find(path)
     if status is None:
         return None
@@ -127,7 +129,7 @@ def locate(path: str) -> Location | None:
 
 
 def is_deleted(location: Location) -> bool:
-    """Whether a directory is known to be gone. It is not if its disk has failed, or is not mounted."""
+    """Whether a directory is known to be gone. False if its disk has failed, or is not mounted."""
     for root in _ROOTS:
         try:
             os.lstat(root + location.path)
@@ -153,7 +155,7 @@ def _find(path: str) -> tuple[str, os.stat_result | None]:
 
 
 def _resolved(root: str, path: str) -> str:
-    """Without symbolic links, as far as the daemon's own view of the path shows them."""
+    """The path with symbolic links resolved. That is possible only in the daemon's own view (no ``root``)."""
     return path if root else os.path.realpath(path)
 
 

@@ -13,9 +13,9 @@ from tulle.networks.ipv6 import link_local_address
 def change_mac(index: int, mac: str) -> bool:
     """Change the MAC address of a link in the calling thread's namespace. Raises KernelRefused.
 
-    The IPv6 address that the kernel made from the former one is replaced. The kernel forgets all neighbours
-    of the link (``arp_netdev_event`` in Linux 6.12's net/ipv4/arp.c); permanent ones are set again. Returns
-    whether the link had another address.
+    This also replaces the IPv6 link-local address, which the kernel derived from the old MAC address. And it
+    restores the link's permanent neighbour entries, because the kernel flushes all entries at the change
+    (``arp_netdev_event`` in Linux 6.12's net/ipv4/arp.c). Returns False if the link already had ``mac``.
     """
     with Rtnl() as rtnl:
         current = rtnl.link(index).mac
@@ -31,5 +31,5 @@ def change_mac(index: int, mac: str) -> bool:
         rtnl.send([netlink.set_link(index, mac=mac), *neighbours])
         if former in there:
             for request in netlink.replace_link_local(index, former, link_local_address(mac)):
-                rtnl.send([request])  # singly, so that the former address stays after an error
+                rtnl.send([request])  # one at a time, so that the old address stays after an error
     return True

@@ -6,7 +6,7 @@ Elsewhere, ``Veths.connect`` creates and configures the interface inside the con
 1. ``Veths.connect`` creates the pair with both ends on the host.
 2. Docker tells the path of the container's network namespace (``assign``), which may not exist yet. The
    endpoint's ``Phase`` says how much of the container is known.
-3. Docker moves the inner end, which the kernel reports as the removal of a link (``link_left_host``).
+3. Docker moves one end into the container. The kernel reports that as a removed link (``link_left_host``).
 4. ``complete`` waits until Docker has set the interface up, and adds tulle's routes and IPv6.
 
 Docker does not wait for step 4. Several events start it, so it must be safe to repeat.
@@ -58,6 +58,8 @@ class Phase(Enum):
 
 
 class MovedInterfaces:
+    """Steps 2 to 4 for all endpoints. It also restores the routes of an interface that was down."""
+
     def __init__(
         self,
         registry: EndpointRegistry,
@@ -77,18 +79,22 @@ class MovedInterfaces:
     # -- step 2: the container -----------------------------------------------------------------------------
 
     async def assign(self, veth_name: str, container: Container) -> None:
-        """Docker moves the interface into this container, or takes it back. Raises OSError, UserError."""
+        """Record the container into which Docker moves the interface. Raises OSError and UserError.
+
+        A ``container`` without a reference means that Docker takes the interface back.
+        """
         async with self._registry.locked(veth_name) as endpoint:
             if endpoint is not None:
                 keeps_ipv6 = endpoint.ipv6 and container.reference == endpoint.container.reference
                 await self._registry.describe(replace(endpoint, container=container, ipv6=keeps_ipv6))
 
     async def prepare_start(self, veth_name: str) -> None:
-        """Prepare the container of ``assign`` before Docker starts its first process.
+        """Call the handlers of ``starting``, after ``assign`` and before Docker starts the container.
 
-        Before version 28, Docker creates the namespace only after its last request (``withLibnetwork`` in
-        moby 27's daemon/oci_linux.go), so nothing can wait. The earliest sign is then the namespace file,
-        which precedes Docker's resolver and the interface.
+        Before version 28, Docker creates the namespace only after its last request to the driver
+        (``withLibnetwork`` in moby 27's daemon/oci_linux.go), so the driver cannot delay the start until the
+        namespace is prepared. Instead, a task polls for the namespace's file. That file is the earliest sign:
+        it appears before Docker's resolver and the interface do.
         """
         for handler in self._registry.events.starting:
             await handler(veth_name)
@@ -122,7 +128,7 @@ class MovedInterfaces:
     # -- step 3: the move ----------------------------------------------------------------------------------
 
     def link_left_host(self, name: str) -> None:
-        """A link was deleted or moved. If it is a waiting inner end, Docker has moved it."""
+        """A link was deleted or moved. If it is a container's end of a veth, Docker has moved it there."""
         endpoint = self._endpoints.at(veth.veth_of_waiting(name))
         if endpoint is not None and Phase.of(endpoint) is not Phase.UNASSIGNED:
             for handler in self._registry.events.moved:
@@ -130,7 +136,7 @@ class MovedInterfaces:
             self._registry.tasks.spawn(self.complete(endpoint.veth))
 
     def notifications_lost(self) -> None:
-        """Any interface may have moved unnoticed."""
+        """The kernel has dropped notifications, so check all interfaces: any may have moved unnoticed."""
         for endpoint in self._endpoints:
             if endpoint.engine.moves_interface:
                 self._registry.rechecks.request(self._try_to_complete, endpoint.veth)
@@ -150,10 +156,14 @@ class MovedInterfaces:
         self._registry.rechecks.request(self._try_to_complete, veth_name)
 
     async def _try_to_complete(self, veth_name: str, wait: float = 0.0) -> float | None:
-        """Returns the seconds until a retry. Raises OSError and UserError, unless the container exits."""
+        """Complete an interface, waiting up to ``wait`` seconds for Docker to set it up.
+
+        Returns the seconds until a retry; None when done. Raises OSError and UserError, unless the container
+        has exited.
+        """
         try:
             await self.identify(veth_name)
-            # Retries (without ``wait``) skip this while the link is down, as it sends announcements.
+            # ``_limit_arp`` sends announcements, so retries (no ``wait``) skip it while the link is down.
             if wait or await veth.index_inside(veth_name):
                 await self._limit_arp(veth_name)
             if not await wait_until(lambda: self._complete_if_up(veth_name), wait, _SETUP_PAUSE):
@@ -167,7 +177,7 @@ class MovedInterfaces:
         """Let each of a container's interfaces answer ARP only for itself. Raises OSError, UserError.
 
         This is only for containers with several interfaces. Docker does not wait for it, so the host may
-        have learned a wrong MAC address already.
+        have learned a wrong MAC address already. Announcing the addresses again corrects that.
         """
         endpoint = self._endpoints.at(veth_name)
         if endpoint is None or len(self._endpoints.beside(endpoint.container)) < 2:
@@ -177,7 +187,7 @@ class MovedInterfaces:
             self._announcements.repeat(sibling)
 
     async def _complete_if_up(self, veth_name: str) -> bool:
-        """Returns whether nothing is left to do."""
+        """Add the routes and IPv6 if Docker has set the interface up. Returns False to be called again."""
         index, endpoint = await veth.index_inside(veth_name), self._endpoints.at(veth_name)
         if index is None or endpoint is None or Phase.of(endpoint) is Phase.UNASSIGNED:
             return True  # the veth is gone, or in no container
@@ -187,7 +197,7 @@ class MovedInterfaces:
         completed = await veth.complete(endpoint, index, used_config)
         self._default_routes.request_check(veth_name)  # only now is the interface in the container
         if veth_name in self._registry.config.without_ipv6 - used_config.without_ipv6:
-            return False  # ``Veths.turn_off_ipv6`` ran meanwhile, and this may have turned IPv6 on again
+            return False  # ``Veths.turn_off_ipv6`` ran meanwhile, and ``complete`` may have undone it
         if self._endpoints.at(veth_name) == endpoint:
             self._registry.put(completed)
         self._registry.check_ipv6_later(veth_name)  # even if the endpoint has changed meanwhile
@@ -196,7 +206,7 @@ class MovedInterfaces:
     # -- repairs: a link that goes down loses its routes ---------------------------------------------------
 
     def link_is_up(self, endpoint: Endpoint, up_count: int) -> None:
-        """``up_count``: how often the veth has come up. More than once means that it was down in between."""
+        """Restore the routes of an interface that was down. ``up_count``: how often its veth has come up."""
         if endpoint.engine.moves_interface and up_count > self._up_counts.get(endpoint.veth, 1):
             self._up_counts[endpoint.veth] = up_count
             self._registry.tasks.spawn(self._restore_routes(endpoint))
@@ -214,7 +224,10 @@ class MovedInterfaces:
                 await self._restore_routes(endpoint)
 
     async def _restore_routes(self, endpoint: Endpoint) -> None:
-        """As on Docker's bridge, the IPv4 default route stays lost."""
+        """Restore tulle's routes and the route to the host.
+
+        The IPv4 default route is not restored, just as it is not on Docker's own bridges.
+        """
         await self.complete(endpoint.veth)
         if (resolver := self._registry.config.resolver) is not None:
             length = _ROUTED_PREFIX if endpoint.has_egress else _OTHER_PREFIX

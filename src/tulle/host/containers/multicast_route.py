@@ -1,12 +1,14 @@
 """Keeps a container's multicast route on the tulle interface that has its default route.
 
-On bridges, multicast uses the default route. tulle gives a route for it to a container's first network, but
-Docker joins networks in random order (``allocateNetwork`` in moby 28's daemon/container_operations.go
-iterates over a map), so the replicas of a service would send to different networks.
+On Docker's bridge networks, multicast follows the default route. tulle instead adds a route for multicast, on
+the first tulle network that a container joins. But Docker joins networks in random order (``allocateNetwork``
+in moby 28's daemon/container_operations.go iterates over a map), so the replicas of a service would send to
+different networks. What happens to the multicast route therefore depends on where the default route is:
 
-The route stays if a bridge has the default route, so that multicast still reaches other hosts. But users add
-a macvlan or ipvlan network to reach their LAN, mostly for discovery by multicast. So the route is removed if
-such a network has the default route.
+- On another tulle network: the multicast route moves there.
+- On a bridge network: the multicast route stays, so that multicast still reaches other hosts.
+- On a macvlan or ipvlan network: the multicast route is removed. Users add such a network to reach their LAN,
+  mostly for discovery by multicast.
 """
 
 from collections.abc import Sequence
@@ -23,8 +25,9 @@ _LAN_KINDS = ("macvlan", "ipvlan")
 
 
 async def follow_default_route(endpoints: Sequence[Endpoint], only_to_lan: bool = False) -> None:
-    """Move the route away from these endpoints of one container: to the one with the default route, unless
-    ``only_to_lan``, or to the LAN. Raises OSError and UserError.
+    """Move or remove the multicast route on these endpoints of one container. Raises OSError and UserError.
+
+    With ``only_to_lan``, the route is not moved between the endpoints, but only removed in favour of the LAN.
 
     A missing route stays missing: Docker may be about to add it, and refuses duplicates (moby's
     ``setInterfaceRoutes``).

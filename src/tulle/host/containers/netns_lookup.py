@@ -1,6 +1,6 @@
-"""Finds the network namespace of a container by name or process id.
+"""Finds the network namespace of a container by name or process id, and runs code in it.
 
-A reference names a namespace: ``netns:NAME``, ``pid:N``, or the path of its file. Such a name can be reused,
+A *reference* names a namespace: ``netns:NAME``, ``pid:N``, or the path of its file. A name can be reused,
 so ``Container.namespace``, the namespace's unique id, is compared when a thread enters it.
 """
 
@@ -21,7 +21,7 @@ from tulle.networks.endpoints import Container
 
 _OWN = Path("/proc/thread-self/ns/net")
 _CANNOT_CHECK = 503
-"""The status of errors after which it is not known whether a container exists."""
+"""The HTTP status of errors after which it is not known whether a container exists."""
 
 
 def parse_reference(text: str) -> Path:
@@ -48,7 +48,8 @@ def is_reference(text: str) -> bool:
 async def find_container(reference: str, container_id: str | None = None) -> Container:
     """The container with this reference.
 
-    Raises UserError: 400 if the reference is malformed or this host's own namespace, 404 if there is none.
+    Raises UserError: 400 if the reference is malformed or names this host's own namespace, 404 if the
+    namespace does not exist.
     """
 
     def identify() -> str:
@@ -60,14 +61,14 @@ async def find_container(reference: str, container_id: str | None = None) -> Con
 
 
 def expect_container(reference: str, container_id: str) -> Container:
-    """The container with this reference, without its namespace id. Does not enter it, which takes longer.
+    """A faster ``find_container`` that does not enter the namespace, and so leaves out its unique id.
 
-    Raises UserError as ``find_container``, but does not notice every file that is no network namespace.
+    Raises UserError as ``find_container`` does, but may accept a file that is not a network namespace.
     """
     try:
         there = os.stat(parse_reference(reference))
     except OSError:
-        there = None  # the error says more when it is opened
+        there = None  # opening the file below gives a better error
     if there is None or os.path.samestat(there, os.stat(_OWN)):
         with _opened_other(parse_reference(reference), reference):
             pass  # only for its UserError
@@ -76,8 +77,7 @@ def expect_container(reference: str, container_id: str) -> Container:
 
 @contextmanager
 def inside(target: Container) -> Iterator[int]:
-    """Move the calling thread, which must be new, into the namespace of ``target``. Yields a descriptor of
-    it.
+    """Move the calling thread, which must be new, into the namespace of ``target``. Yields its descriptor.
 
     Raises UserError if the container does not exist, exits meanwhile, or was replaced by another one with the
     same name.

@@ -5,7 +5,13 @@ own bridges, such as ``docker_gwbridge``. None of these packets pass the checks 
 nftables table in the container checks them. It needs no daemon, is safe from the host's firewall tools, and
 ends with the container.
 
-The other containers on a bridge are admitted by their name or address. All other senders are ``outside``.
+Replies and established TCP connections are always accepted. Other packets pass these chains:
+
+- ``new`` sorts them by interface. It accepts those from tulle's interfaces and the container's own tunnels.
+- ``host`` is for the host's own address on a bridge. It accepts the ports that are bound to loopback.
+- ``clients`` is for other senders. The other containers on a bridge pass only if an allow rule has their
+  name or address.
+- ``outside`` gets the remaining senders from both chains, and applies the allow rules for ``outside``.
 """
 
 from collections.abc import Iterable, Iterator
@@ -49,7 +55,7 @@ _IS_IPV4 = match(meta("nfproto"), "ipv4")
 
 
 def hold(ports: PortRanges | None) -> None:
-    """Drop all new connections to these ports, or to any, so that clients retry until the rules are known.
+    """Drop new connections to these ports (None: to all), so that clients retry until the rules are known.
 
     The calling thread is in the container. Raises OSError.
     """
@@ -58,17 +64,22 @@ def hold(ports: PortRanges | None) -> None:
 
 
 def apply(host: Rtnl, inside: Rtnl, access: OtherAccess, tulle_bridge: str) -> None:
-    """Admit only the clients of ``access``. The calling thread is in the container. Raises OSError."""
+    """Admit only the clients that ``access`` allows. Raises OSError.
+
+    The calling thread is in the container. ``host`` and ``inside`` are netlink sockets on the host and there.
+    """
     rules: list[nft.Rule] = []
     unchecked: list[nft.Rule] = []
-    neighbourhoods: list[list[Expression]] = []
+    from_bridge_subnets: list[list[Expression]] = []  # they match the other containers on each bridge
+    # The chain ``new``.
     for link in list_links(inside):
         on_link, bridge = match(meta("iif"), link.index), _bridge_of(host, link)
-        if bridge.name == tulle_bridge if bridge is not None else not _is_of_engine(link):
+        needs_no_check = bridge.name == tulle_bridge if bridge is not None else not _is_of_engine(link)
+        if needs_no_check:
             unchecked.append((_NEW.name, "tulle's or the container's own", [on_link, ACCEPT]))
             continue
         gateways = _addresses_of(host, bridge.index) if bridge is not None else []
-        arrivals = [(on_link, gateways)]
+        arrivals = [(on_link, gateways)]  # how to match this link's packets, and the host's addresses there
         # ``port_redirect`` moves the packets of this bridge to tulle's interface, so match their destination.
         if bridge is not None and bridge.name == GWBRIDGE:
             ipv4 = [gateway for gateway in gateways if gateway.version == 4]
@@ -79,32 +90,36 @@ def apply(host: Rtnl, inside: Rtnl, access: OtherAccess, tulle_bridge: str) -> N
                 # Docker's proxy connects from the gateway for any client, so no address rule may match that.
                 from_host = [arrives, match(source, str(gateway.ip))]
                 rules.append((_NEW.name, "the host", [*from_host, goto(_HOST.name)]))
-                neighbourhoods.append([arrives, match(source, prefix(gateway.network))])
+                from_bridge_subnets.append([arrives, match(source, prefix(gateway.network))])
             rules.append((_NEW.name, "another driver", [arrives, goto(_CLIENTS.name)]))
     rules += unchecked
-    # `docker network connect` can add a network, even while the daemon is down, and with any interface name.
-    # The container's own tunnels and bridges have other kinds, so they stay open.
+    # Close the interfaces that `docker network connect` adds later, even while the daemon is down. They can
+    # have any name, so match their kind too. The container's own tunnels and bridges have other kinds.
     later = [match(meta("iifkind"), kind) for kind in ("veth", *_SUBINTERFACE_KINDS)]
     later.append(match(meta("iifname"), _ENGINE_INTERFACES))
     rules += ((_NEW.name, "a later network", [arrives, DROP]) for arrives in later)
 
+    # The chain ``host``.
     rules += ((_HOST.name, "loopback ports", [*_to(ports), ACCEPT]) for ports in access.loopback_ports)
     rules.append((_HOST.name, "", [goto(_OUTSIDE.name)]))
 
-    for address, mac, naming in access.neighbours:
-        # The MAC address tells it from a later container with its address, and is all that is known for IPv6.
+    # The chain ``clients``: containers that an allow rule names, and then the rules with a subnet.
+    for address, mac, its_rules in access.neighbours:
+        # The MAC address tells this container from a later one with the same IP address. For IPv6, only the
+        # MAC address is known.
         has_mac = [match(field("ether", "saddr"), mac)] if mac else []
         senders = [[*has_mac, match(field("ip", "saddr"), address)]] if address else []
         senders += [[match(meta("nfproto"), "ipv6"), *has_mac]] if mac else []
-        rules += (each for sender in senders for each in _admit(_CLIENTS, sender, naming))
+        rules += (each for sender in senders for each in _admit(_CLIENTS, sender, its_rules))
     for rule in access.rules:
         if (subnet := rule.subnet) is not None:
             sender = match(field("ip", "saddr"), prefix(subnet)) if subnet.prefixlen else _IS_IPV4
             rules += _admit(_CLIENTS, [sender], [rule])
-    # No reset: a container that has only just started retries until the table has its address.
-    rules += ((_CLIENTS.name, "other containers", [*sender, DROP]) for sender in neighbourhoods)
+    # Drop without a reset, so that a container that has just started retries until the table has its address.
+    rules += ((_CLIENTS.name, "other containers", [*sender, DROP]) for sender in from_bridge_subnets)
     rules.append((_CLIENTS.name, "", [goto(_OUTSIDE.name)]))
 
+    # The chain ``outside``.
     rules += _admit(_OUTSIDE, [], filter(is_for_outside, access.rules))
     if nft.can_reject():
         rules.append((_OUTSIDE.name, "", [match(meta("l4proto"), "tcp"), _RESET]))
@@ -123,13 +138,16 @@ def _admit(chain: nft.Chain, sender: list[Expression], rules: Iterable[Rule]) ->
 
 
 def remove() -> None:
-    """The calling thread is in the container. Raises OSError."""
+    """Remove the table. The calling thread is in the container. Raises OSError."""
     if nft.exists(TABLE):
         nft.apply_here(nft.removal(TABLE))
 
 
 def _write(rules: list[nft.Rule]) -> None:
-    """As at the tulle veth, an established TCP connection outlasts its rule, and a UDP flow does not."""
+    """Replace the table by these rules, and a first chain that selects the packets for them.
+
+    As at the tulle veth, an established TCP connection outlasts its allow rule, and a UDP flow does not.
+    """
     is_tcp = match(meta("l4proto"), "tcp")
     arriving: list[nft.Rule] = [
         (_ARRIVING.name, "from the container", [match(meta("iif"), _LOOPBACK_INDEX), ACCEPT]),
@@ -147,7 +165,7 @@ def _write(rules: list[nft.Rule]) -> None:
         (_ARRIVING.name, "multicast queries", [match(meta("l4proto"), "igmp"), ACCEPT]),
         (_ARRIVING.name, "other protocols", [goto(_NEW.name)]),
     ]
-    # After a deletion, the kernel waits for an RCU grace period, and with it the container's start.
+    # Delete only an existing table: a deletion waits for an RCU grace period, which delays the container.
     removal = nft.removal(TABLE) if nft.exists(TABLE) else []
     contents = nft.contents(TABLE, [_ARRIVING, _NEW, _HOST, _CLIENTS, _OUTSIDE], [*arriving, *rules])
     nft.apply_here([*removal, nft.table("add", TABLE), *contents])
@@ -165,12 +183,12 @@ def _bridge_of(host: Rtnl, link: Link) -> Link | None:
 
 
 def _is_of_engine(link: Link) -> bool:
-    """Whether an interface without a bridge on the host is a network, unlike the container's own tunnels."""
+    """Whether the engine made this interface, which is on no bridge. If not, it is the container's own."""
     return link.kind in _SUBINTERFACE_KINDS or fnmatchcase(link.name, _ENGINE_INTERFACES)
 
 
 def _local_addresses(inside: Rtnl, link: Link) -> list[str]:
-    """The IPv4 addresses of an interface, from its local routes, which a hidden address has too."""
+    """An interface's IPv4 addresses. Reading its local routes also finds those of ``hidden_address``."""
     routes = inside.dump(netlink.list_routes(netlink.LOCAL_TABLE, link.index, netlink.FAMILY[4]))
     return [route.destination for route in routes if route.type == netlink.LOCAL]
 

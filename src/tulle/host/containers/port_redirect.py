@@ -1,13 +1,17 @@
 """Lets a Docker container see the clients of its ``ports`` at its tulle address and interface.
 
 Docker publishes ports only through a second interface on ``docker_gwbridge``, which gets the default route.
-Inside the container, the default route moves to the tulle interface. An eBPF program hands arriving packets
-to that interface, a DNAT rule gives them its address (``port_redirect_rules``), and a second program hands
-the replies back (``port_replies``). Applications do not see the second interface's address
-(``hidden_address``), and cannot use it for anything else (``gwbridge_guard``).
+The *redirect* changes that inside the container:
 
-The moved route keeps Docker's gateway and has no metric. So a VPN client replaces it as on a bridge, which
-leaves no fallback, and Docker can still delete it when it connects the container to a bridge.
+- The default route moves to the tulle interface.
+- An eBPF program hands arriving packets to the tulle interface, and a DNAT rule gives them that interface's
+  address (``port_redirect_rules``). A second program hands the replies back (``port_replies``).
+- Applications do not see the second interface's address (``hidden_address``), and cannot use that interface
+  for anything else (``gwbridge_guard``).
+
+The moved default route keeps Docker's gateway and has no metric, for two reasons. A VPN client in the
+container can replace it as on a bridge, so that no fallback route remains. And Docker can still delete it
+when it connects the container to a bridge.
 
 ``set_up`` does this while a container starts, and ``reconcile`` repairs it later. Both read the container
 (``port_redirect_observe``), and apply the steps that ``port_redirect_plan`` chooses.
@@ -49,19 +53,21 @@ class NotRedirected(Exception):
 
 
 Served = dict[str, IPv4Address]
-"""The host-side veth of the interface that serves the ports, if any, with the address on docker_gwbridge."""
+"""At most one entry. Its key is the host-side veth of the tulle interface that serves the ports, and its
+value the container's address on docker_gwbridge."""
 
 
 def set_up(
     endpoints: Sequence[Endpoint], ports: PortRanges, resolver: IPv4Address, bridge_mac: str, guard: bool
 ) -> Served | None:
-    """Wait for Docker's default route in a container that starts or is connected, and take it over.
+    """Install the redirect in a container that Docker is starting or connecting to a network.
 
-    Returns None if Docker has not finished. ``resolver``: the address to which Docker adds a route on each
-    tulle interface. Otherwise like ``reconcile``, but ``forget_early_clients`` must follow.
+    This first waits for Docker's default route, and returns None if Docker does not finish in time.
+    ``resolver``: the address to which Docker adds a route on each tulle interface. The other arguments and
+    the errors are as for ``reconcile``. The caller must call ``forget_early_clients`` afterwards.
     """
     with observe.entered(endpoints) as access:
-        access.programs()  # the slowest step, while Docker is busy too
+        access.programs()  # loading them is the slowest step, so do it while Docker is still busy
         if not observe.wait_for_docker(access, resolver):
             return None
         container = observe.read_container(access)
@@ -73,17 +79,21 @@ def set_up(
 def reconcile(
     endpoints: Sequence[Endpoint], ports: PortRanges, bridge_mac: str, hide: bool, guard: bool
 ) -> Served | None:
-    """Follow changes of a container's networks, and restore what it has removed.
+    """Adapt the redirect to changes of a container's networks, and restore parts that were removed.
 
-    ``endpoints``: those that can have the default route, best first. ``ports``: the container's side of its
-    ``ports``. ``hide``: whether to hide its address on docker_gwbridge. ``guard``: whether to restrict that
-    interface, as none of its other networks needs it. Returns None without a redirect. Needs a new thread.
-    Raises OSError, UserError, BpfUnavailable and NotRedirected.
+    - ``endpoints``: the container's endpoints that can have the default route, best first.
+    - ``ports``: the container's side of its published ports.
+    - ``hide``: whether to hide its address on docker_gwbridge.
+    - ``guard``: whether to restrict that interface to replies. False if a swarm overlay needs it too.
+
+    Returns None if the container has no redirect and needs none. Call this in a new thread. Raises OSError,
+    UserError, BpfUnavailable and NotRedirected.
     """
     with observe.entered(endpoints) as access:
         container = observe.read_container(access)
         redirect = observe.wanted_redirect(access, container)
-        # Another tool may have removed the programs from the host-side veths.
+        # Either program shows that ``set_up`` has run. Another tool may have removed the reply programs from
+        # the host-side veths, so also look at the interface on docker_gwbridge.
         if container.has_reply_program or (
             redirect and filters.attached(redirect.gwbridge_if, Direction.INGRESS)
         ):
@@ -96,7 +106,7 @@ def reconcile(
 def remove(former: Endpoint) -> None:
     """Undo the redirect in a container that has left its last endpoint. Raises OSError, UserError."""
     with observe.entered([former]) as access:
-        # The rules go even without an interface on docker_gwbridge: a later one may get the same address.
+        # Remove the rules even if the interface on docker_gwbridge is gone: a new one may get its address.
         nft.apply_here([*nft.removal(TABLE, "ip"), *nft.removal(TABLE, "inet")])
         link = find_gwbridge_link(access.host, access.inside)
         redirect = observe.settings_of(filters.attached(link.ifindex, Direction.INGRESS)) if link else None
@@ -113,14 +123,16 @@ def remove(former: Endpoint) -> None:
 
 
 def forget_early_clients(endpoint: Endpoint, on_gwbridge: IPv4Address) -> None:
-    """A client that came before the rules would keep its conntrack entry for as long as it sends.
+    """Delete the conntrack entries of UDP clients that arrived before the DNAT rule existed.
 
-    The calling thread is in the container. This walks the kernel's whole table, so no start waits for it.
+    Such a client would bypass the rule for as long as it keeps sending. This walks the kernel's whole
+    conntrack table, so a container's start must not wait for it. The calling thread is in the container.
     """
     forget_udp_to(on_gwbridge, unless_translated_to=endpoint.addresses[0].ip)
 
 
 def _reconcile(access: Access, container: Container, wanted: Wanted, ports: PortRanges) -> Served:
+    """Read the container's state, and apply the steps of the plan."""
     for link in container.links:
         has_ports = wanted.redirect is not None and link is container.links[0]
         _check_qdisc(access.inside, link, has_ports)
@@ -146,6 +158,7 @@ def _reconcile(access: Access, container: Container, wanted: Wanted, ports: Port
 def _apply_to_redirect(
     access: Access, container: Container, step: Action | Reveal, wanted: Wanted, ports: PortRanges
 ) -> None:
+    """Apply one of the steps that are planned only while a redirect is wanted."""
     redirect, gwbridge, endpoint = wanted.redirect, container.gwbridge, container.links[0].endpoint
     assert redirect is not None
     assert gwbridge is not None
@@ -190,7 +203,10 @@ def _apply_to_redirect(
 
 
 def _check_qdisc(inside: Rtnl, link: TulleLink, has_ports: bool) -> None:
-    """Report a rate limit that replies bypass, because their hook comes before it."""
+    """Report a qdisc, such as a rate limit, that the replies bypass.
+
+    That happens if the reply program runs in the container, where it gets the packets before the qdisc does.
+    """
     endpoint, is_bypassed = link.endpoint, has_ports and not link.replies.is_on_host
     if is_bypassed and (qdisc := inside.link(link.ifindex).qdisc) not in NO_QDISC:
         failures.report(

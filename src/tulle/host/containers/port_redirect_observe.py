@@ -1,4 +1,8 @@
-"""Enters a container, and reads the state that its redirect depends on (``port_redirect``)."""
+"""Enters a container, and reads its state for the redirect of Docker's ``ports``.
+
+``port_redirect`` explains the redirect, which moves published ports from the container's interface on
+docker_gwbridge to its tulle interface. This module only reads, and ``port_redirect_plan`` decides what to do.
+"""
 
 import socket
 import time
@@ -33,30 +37,30 @@ _SETUP_TIMEOUT = 2.0
 """Seconds for which one call waits until Docker has set up the container."""
 _ETHERNET_HEADER = 14
 SETTINGS = Layout("port_redirect", number("I", int), fields("II4s4sI6s2xI", Redirect))
-_ARRAY = 2
+_ARRAY = 2  # BPF_MAP_TYPE_ARRAY
 _SHAPE = MapShape(_ARRAY, SETTINGS.key.size, SETTINGS.value.size, max_entries=1, flags=0)
 
 
 class Access(NamedTuple):
-    """For a thread that is in the container of ``endpoints``."""
+    """What a thread works with while it is in the container of ``endpoints``."""
 
     endpoints: Sequence[Endpoint]
-    host: Rtnl
-    inside: Rtnl
+    host: Rtnl  # a netlink socket in the host's network namespace
+    inside: Rtnl  # a netlink socket in the container
     on_host: Callable[[], AbstractContextManager[None]]  # moves the thread to the host's network namespace
     programs: Callable[[], BpfObject]  # the container's own eBPF programs and maps, loaded at first use
 
 
 class TulleLink(NamedTuple):
-    """An interface in the container."""
+    """A tulle interface in the container."""
 
     ifindex: int
     endpoint: Endpoint
-    replies: ReplyHook
+    replies: ReplyHook  # where the eBPF program for its replies is attached
 
 
 class Container(NamedTuple):
-    """The interfaces of a container. The first of its tulle ``links`` has the ports."""
+    """The interfaces of a container. The first of its tulle ``links`` serves the published ports."""
 
     links: list[TulleLink]
     gwbridge: GwbridgeLink | None
@@ -68,6 +72,7 @@ class Container(NamedTuple):
 
 @contextmanager
 def entered(endpoints: Sequence[Endpoint]) -> Iterator[Access]:
+    """Move the calling thread, which must be new, into the container of these endpoints."""
     with (
         open("/proc/thread-self/ns/net", "rb") as host_netns,
         Rtnl() as host,
@@ -109,12 +114,14 @@ def _veths(access: Access) -> list[tuple[Link, Endpoint]]:
 
 
 def wait_for_docker(access: Access, resolver: IPv4Address) -> bool:
-    """Wait until all interfaces have routes, and there is a default route. False after a timeout.
+    """Wait until Docker has set up the container's routes. Returns False after a timeout.
 
-    A container that was set up before may have deleted its default route.
+    Each tulle interface must have a route to ``resolver``, and there must be a default route. A container
+    that already has the redirect needs no default route, because it may have deleted that route itself.
     """
     deadline = time.monotonic() + _SETUP_TIMEOUT
-    was_set_up = cache(lambda: _was_set_up(read_container(access)))  # it competes with Docker for a lock
+    # Read at most once, because reading competes with Docker for a lock.
+    was_set_up = cache(lambda: _was_set_up(read_container(access)))
     with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, ROUTING) as changes:
         changes.bind((0, 1 << ROUTES - 1))
         while True:
@@ -125,24 +132,31 @@ def wait_for_docker(access: Access, resolver: IPv4Address) -> bool:
                 return True
             if not ready_sockets([changes], deadline - time.monotonic()):
                 return False
-            while ready_sockets([changes], 0):  # each address brings several routes
+            while ready_sockets([changes], 0):  # drain them: each address causes several notifications
                 changes.recv(1)
 
 
 def _was_set_up(container: Container) -> bool:
-    """A swarm overlay keeps the interface on docker_gwbridge while the tulle interfaces are replaced."""
+    """Whether the container has had the redirect before.
+
+    A hidden address shows that even if all tulle interfaces were replaced, together with their programs. The
+    interface on docker_gwbridge outlasts them if the container is also on a swarm overlay.
+    """
     return (container.gwbridge is not None and container.gwbridge.is_hidden) or container.has_reply_program
 
 
 def wanted_redirect(access: Access, container: Container) -> Redirect | None:
-    """None if the container is not on docker_gwbridge, or Docker has not set that interface up yet."""
+    """The settings for the container's eBPF programs.
+
+    None if the container is not on docker_gwbridge, or Docker has not set that interface up yet.
+    """
     if not container.links or (gwbridge := container.gwbridge) is None:
         return None
     if not (gwbridge.link.is_up or gwbridge.is_hidden):
         return None
     index, endpoint, _ = container.links[0]
     # Before Linux 5.12, a redirect drops frames above the MTU (later kernels use
-    # ``dev_forward_skb_nomtu`` in net/core/filter.c). They stay on their interface instead.
+    # ``dev_forward_skb_nomtu`` in net/core/filter.c). There, such frames are not redirected.
     is_limited = kernel_version() < (5, 12)
     return Redirect(
         index,
@@ -156,7 +170,10 @@ def wanted_redirect(access: Access, container: Container) -> Redirect | None:
 
 
 def sandbox(access: Access, container: Container, wanted: Wanted) -> Sandbox:
-    """A start waits for this, so it skips what cannot exist before the first redirect."""
+    """Read all the state that ``plan`` needs.
+
+    A container's start waits for this, so it does not look for what cannot exist before the first redirect.
+    """
     tulle_interfaces = [
         TulleInterface(
             index,
@@ -194,7 +211,10 @@ def main_routes(access: Access) -> list[Route]:
 
 
 def settings_of(program: int | None) -> Redirect | None:
-    """None for a program of the container itself, or with another layout of the map."""
+    """The settings in the map of the eBPF program with this id.
+
+    None if the program is not tulle's but the container's own, or if its map has another layout.
+    """
     with maps_of_programs([program] if program else []) as maps:
         found = maps.get(SETTINGS.name)
         if found is None or found.shape != _SHAPE:

@@ -1,4 +1,11 @@
-"""Decides which steps give a container the redirect of its ``ports`` (``port_redirect``). It does no I/O."""
+"""Decides which steps give a container the redirect of its Docker ``ports``. This module does no I/O.
+
+Docker delivers published ports to the container's interface on docker_gwbridge. The redirect hands these
+packets to the tulle interface, sends the replies back, and hides the address on docker_gwbridge from
+applications. ``port_redirect`` explains the parts.
+
+``plan`` compares what is ``Wanted`` with the container's state (``Sandbox``), and returns the missing steps.
+"""
 
 from enum import Enum, auto
 from ipaddress import IPv4Address
@@ -26,25 +33,27 @@ class Redirect(NamedTuple):
 
 
 class Wanted(msgspec.Struct, frozen=True):
+    """The desired state of a container."""
+
     redirect: Redirect | None  # None if the container has no working interface on docker_gwbridge
-    bridge_mac: str
+    bridge_mac: str  # of tulle's bridge on the host
     hide: bool  # whether to hide the address on docker_gwbridge
     guard: bool  # whether to restrict that interface to replies
     is_starting: bool = False  # the caller runs ``forget_early_clients`` later
 
 
 class TulleInterface(msgspec.Struct, frozen=True):
-    """A tulle interface in the container, and its program for replies."""
+    """A tulle interface in the container, and its eBPF program for replies."""
 
     index: int
     address: IPv4Address
     has_program: bool = False
     is_at_right_hook: bool = False  # as ``port_replies`` chooses it
-    settings: Redirect | None = None
+    settings: Redirect | None = None  # what the program's map contains
 
 
 class Sandbox(msgspec.Struct, frozen=True):
-    """A container's network namespace. Without a wanted redirect, only ``interfaces`` is read."""
+    """The current state of a container. If no redirect is wanted, only ``interfaces`` is filled in."""
 
     interfaces: list[TulleInterface]  # the first serves the ports
     current: Redirect | None = None  # the settings of the program on docker_gwbridge
@@ -52,14 +61,14 @@ class Sandbox(msgspec.Struct, frozen=True):
     # The first tulle interface:
     is_up: bool = True
     mtu: int = 0
-    has_neighbour: bool = False  # the gateway's entry, which a link that goes down loses with its routes
+    has_neighbour: bool = False  # for Docker's gateway; a link that goes down loses it and its routes
     # The interface on docker_gwbridge:
     gwbridge_name: str = ""
     gwbridge_mtu: int = 0
     gwbridge_routes: tuple[Route, ...] = ()  # with a gateway, in any table; none if the address is hidden
     has_arp_programs: bool = False
     has_dnat: bool = False
-    can_disable_rp_filter: bool = False  # only if ``all`` is off, because the higher of both values applies
+    can_disable_rp_filter: bool = False  # ``all/rp_filter`` is 0; the kernel applies the higher value
 
     @property
     def has_lost_interface(self) -> bool:
@@ -69,11 +78,12 @@ class Sandbox(msgspec.Struct, frozen=True):
 
     @property
     def must_wait(self) -> bool:
-        """Whether the disconnected interface still has a default route that the container has set itself.
+        """Whether the redirect cannot move to another tulle interface yet.
 
-        Docker calls the driver's ``Leave`` before it removes the interface (``sbLeave`` in moby 28's
-        libnetwork/endpoint.go). A second default route would leak traffic whenever the first gateway does not
-        answer ARP. Docker's event for the disconnect causes the next check.
+        That is the case while the disconnected interface still has a default route that the container has set
+        itself. Docker calls the driver's ``Leave`` before it removes the interface (``sbLeave`` in moby 28's
+        libnetwork/endpoint.go). Adding a second default route now would leak traffic whenever the first
+        route's gateway does not answer ARP. Docker's event for the disconnect causes the next check.
         """
         if self.current is None or not self.has_lost_interface:
             return False
@@ -89,7 +99,7 @@ class Action(Enum):
     ATTACH_REPLY_PROGRAMS = auto()
     ATTACH_REQUEST_PROGRAM = auto()
     ATTACH_ARP_PROGRAMS = auto()  # ARP keeps working for the hidden address
-    UPDATE_GUARD = auto()  # this and the next three skip what is already done
+    UPDATE_GUARD = auto()  # this and the next three are planned again even if done, and then do nothing
     RESTRICT_IPV6_ROUTE = auto()
     EXEMPT_REPLIES = auto()
     HIDE = auto()
@@ -127,11 +137,14 @@ def plan(sandbox: Sandbox, wanted: Wanted) -> list[Step]:
     redirect = wanted.redirect
     if redirect is None:
         return _leave_to_bridge(sandbox) if sandbox.interfaces else []
-    # Strict mode would drop the host's ARP requests, as the route to the host uses tulle. Frames above
-    # ``max_length`` stay on docker_gwbridge, where any mode drops them if the interface has no address.
-    disables = redirect.max_length != ANY_LENGTH and sandbox.can_disable_rp_filter
-    needs_address = redirect.max_length != ANY_LENGTH and not disables
-    steps: list[Step] = [Action.DISABLE_RP_FILTER if disables else Action.LOOSEN_RP_FILTER]
+    # A strict rp_filter on docker_gwbridge would drop the host's ARP requests, because the route back to the
+    # host uses the tulle interface. A loose filter suffices, except for frames above ``max_length``. These
+    # are not redirected, and even a loose filter drops them if the interface has no address. In that case,
+    # either the filter is disabled, or the address stays visible.
+    keeps_large_frames = redirect.max_length != ANY_LENGTH
+    disables_filter = keeps_large_frames and sandbox.can_disable_rp_filter
+    needs_address = keeps_large_frames and not disables_filter
+    steps: list[Step] = [Action.DISABLE_RP_FILTER if disables_filter else Action.LOOSEN_RP_FILTER]
     if sandbox.must_wait:
         return steps
     is_new = sandbox.current != redirect
@@ -139,7 +152,8 @@ def plan(sandbox: Sandbox, wanted: Wanted) -> list[Step]:
     needs_programs = is_new or not can_reply
     if needs_programs:
         steps.append(Action.ATTACH_REPLY_PROGRAMS)
-    # At other times the container, such as a VPN client, may have changed its routes on purpose.
+    # Move the routes only for a new redirect, or after the link was down. At other times, the container may
+    # have changed its routes on purpose, as a VPN client does.
     to_move: list[Route] = []
     if (is_new or not sandbox.has_neighbour) and sandbox.is_up:
         to_move = _dockers_default_routes(sandbox, redirect)
@@ -156,7 +170,10 @@ def plan(sandbox: Sandbox, wanted: Wanted) -> list[Step]:
 
 
 def _leave_to_bridge(sandbox: Sandbox) -> list[Step]:
-    """One of Docker's bridges has the ports, and Docker has replaced the default route."""
+    """The steps that end the redirect, because one of Docker's bridge networks has the ports.
+
+    Docker has replaced the default route itself.
+    """
     steps: list[Step] = []
     for interface in sandbox.interfaces:
         if interface.settings:
@@ -176,10 +193,13 @@ def _dockers_default_routes(sandbox: Sandbox, redirect: Redirect) -> list[Route]
 
 
 def _move_routes(sandbox: Sandbox, redirect: Redirect, bridge_mac: str, to_move: list[Route]) -> ChangeRoutes:
-    """Move Docker's gateway to the tulle interface: from another, or from a tulle interface that is gone.
+    """Route Docker's gateway through the tulle interface, and move the default route there.
 
-    A default route that the container has replaced or deleted stays so. The route to the gateway is not in
-    the main table, where it would keep Docker from connecting the container to docker_gwbridge again.
+    The default route is added only if it replaces those in ``to_move``, or was lost with a disconnected tulle
+    interface. So a default route that the container has replaced or deleted is not restored.
+
+    The route to the gateway is in the local table. In the main table, it would keep Docker from connecting
+    the container to docker_gwbridge again.
     """
     index, gateway = redirect.tulle_if, IPv4Address(redirect.gateway)
     to_gateway, source = netlink.overriding_route(index, gateway), str(sandbox.interfaces[0].address)
@@ -190,13 +210,14 @@ def _move_routes(sandbox: Sandbox, redirect: Redirect, bridge_mac: str, to_move:
     ]
     if to_move or sandbox.has_lost_interface:
         default = netlink.main_default_route(index, gateway)
-        if sandbox.gwbridge_mtu < sandbox.mtu:  # replies must fit both, because a redirect does not fragment
+        if sandbox.gwbridge_mtu < sandbox.mtu:  # replies must fit both links: a redirect does not fragment
             default = netlink.extend_route(default, mtu=sandbox.gwbridge_mtu)
         requests.append(default)
     return ChangeRoutes(requests)
 
 
 def _visibility(sandbox: Sandbox, wanted: Wanted, to_move: list[Route], needs_address: bool) -> Step:
+    """The step that hides the address on docker_gwbridge, or that reveals it if it is needed."""
     if not wanted.hide:
         return Reveal("Docker needs it to restore the container", "start Docker")
     if needs_address:
@@ -204,7 +225,8 @@ def _visibility(sandbox: Sandbox, wanted: Wanted, to_move: list[Route], needs_ad
             "before Linux 5.12, its rp_filter needs that address",
             "create it with `--sysctl net.ipv4.conf.all.rp_filter=0`, or upgrade the kernel",
         )
-    # A link loses its routes with its last address. The removals match only routes of Docker's protocol.
+    # Hiding the address would delete the link's routes. So it stays if a route remains there after
+    # ``_move_routes``, which removes only the routes in ``to_move`` that have Docker's protocol.
     if any(route not in to_move or route.protocol != netlink.PROTO_BOOT for route in sandbox.gwbridge_routes):
         cause = f"it has added a route through {sandbox.gwbridge_name}"
         return Reveal(cause, "move that route to its tulle interface")

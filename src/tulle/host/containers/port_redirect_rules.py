@@ -1,5 +1,9 @@
-"""The nftables rules that give connections to Docker's ``ports`` the container's tulle address, and drop all
-other traffic from docker_gwbridge (``port_redirect``). The calling thread is in the container."""
+"""The nftables rules in a container for the redirect of its Docker ``ports`` (see ``port_redirect``).
+
+Docker forwards published ports to the container's address on docker_gwbridge. These rules translate that
+destination to the container's tulle address, and drop all other traffic from docker_gwbridge. All functions
+must be called in a thread that is in the container.
+"""
 
 from collections.abc import Iterator
 from ipaddress import IPv4Address, IPv4Network
@@ -20,7 +24,7 @@ _FIRST_RULE = "other containers"
 
 
 def exist() -> bool:
-    """A flushed table still exists, and leaves all ports open."""
+    """Whether the rules exist. The table alone does not show that: a flushed table leaves all ports open."""
     with NftSocket() as kernel:
         return _FIRST_RULE in map(comment_of, kernel.rules(FAMILIES["ip"], TABLE))
 
@@ -28,9 +32,11 @@ def exist() -> bool:
 def _inbound_rules(
     redirect: Redirect, subnet: IPv4Network, own: IPv4Address, ports: PortRanges
 ) -> Iterator[nft.Rule]:
-    """No allow rule applies on docker_gwbridge, so only the host may connect there, and only to ``ports``.
+    """Translate connections to ``ports`` to the tulle address ``own``, and drop everything else.
 
-    Without Docker's ``enable_icc=false``, the containers of swarm overlays in that ``subnet`` could too.
+    Other containers in the ``subnet`` of docker_gwbridge, such as those of swarm overlays, may not connect at
+    all, because they would bypass the allow rules. Docker stops them only if the bridge has
+    ``enable_icc=false``.
     """
     to_published = match(field("ip", "daddr"), str(IPv4Address(redirect.address)))
     source = field("ip", "saddr")
@@ -45,14 +51,17 @@ def _inbound_rules(
 
 
 def write(redirect: Redirect, subnet: IPv4Network, endpoint: Endpoint, ports: PortRanges) -> None:
-    """Let sockets see only the tulle address, and local clients as the network's gateway, as on a bridge."""
+    """Replace the rules. ``subnet`` is the subnet of docker_gwbridge.
+
+    As on a bridge network, clients on the host appear to come from the network's gateway address.
+    """
     own = endpoint.addresses[0].ip
     rules = list(_inbound_rules(redirect, subnet, own, ports))
     if (host_address := endpoint.network.host_address) is not None:
         from_host = match(field("ip", "saddr"), str(IPv4Address(redirect.gateway)))
         snat = {"snat": {"family": "ip", "addr": str(host_address)}}
         rules.append((_INPUT.name, "local clients", [from_host, snat]))
-    # After a deletion, the kernel waits for an RCU grace period, and with it the container's start.
+    # Delete only an existing table: a deletion waits for an RCU grace period, which delays the container.
     removal = nft.removal(TABLE, "ip") if nft.exists(TABLE, "ip") else []
     contents = nft.contents(TABLE, [_PREROUTING, _INPUT], rules, family="ip")
     nft.apply_here([*removal, nft.table("add", TABLE, "ip"), *contents])

@@ -1,10 +1,14 @@
 """Attaches the eBPF program that sends the replies from a Docker container's published ports (``ports``) back
 to docker_gwbridge, where the requests came from (``port_redirect``).
 
-The preferred hook is the ingress of the host-side veth. There, replies have passed the container's qdisc, and
-its interface needs no ``clsact``, so `tc` works in the container as on a bridge. But the program must run
-first there: tulle's anti-spoofing would drop the replies, and another tool's program could accept them. If it
-cannot run first, it is attached to the egress of the container's interface, and is never moved back.
+There are two hooks for the program:
+
+1. The ingress of the host-side veth is preferred. Replies have then passed the container's qdisc, and the
+   container's interface needs no ``clsact`` qdisc, so `tc` works in the container as on a bridge. But the
+   program must run first there: tulle's anti-spoofing would drop the replies, and another tool's program
+   could accept them before it runs.
+2. If the program cannot run first, it is attached to the egress of the container's interface. It is never
+   moved back from there.
 """
 
 import errno
@@ -18,13 +22,16 @@ from tulle.host.netlink.requests import Rtnl
 from tulle.host.netlink.values import Link
 
 _REPLY_HANDLE = HANDLE + 1
-"""The reply program's filter has the priority of ``from_container``, and differs only in this handle. With a
-lower priority number, tulle would take it for another tool's filter."""
+"""The tc handle of the reply program. Its filter has the same priority as tulle's main program on the veth
+(``from_container``), because tulle would mistake a filter with a lower priority number for another tool's."""
 
 
 class ReplyHook:
-    """The hook for one host-side ``veth``. The calling thread is in the container, and ``on_host`` takes it
-    to the host for a moment. Raises OSError."""
+    """Chooses the hook for the tulle interface with this host-side ``veth``, and attaches the program there.
+
+    The calling thread is in the container, and ``on_host`` takes it to the host for a moment. All methods
+    raise OSError.
+    """
 
     def __init__(self, veth: Link, host: Rtnl, on_host: Callable[[], AbstractContextManager[None]]) -> None:
         self._veth, self._on_host = veth, on_host
@@ -35,7 +42,7 @@ class ReplyHook:
             """Whether the program belongs on the host-side veth, and not in the container."""
         self.program = in_container or at_veth
         """The id of the program that is attached at either place."""
-        self.is_attached = bool(at_veth if self.is_on_host else in_container)
+        self.is_attached = bool(at_veth if self.is_on_host else in_container)  # at the chosen hook
 
     def attach(self, programs: BpfObject) -> None:
         if self.is_on_host:

@@ -1,8 +1,11 @@
-"""Announces moved addresses by gratuitous ARP and neighbour advertisements, and repeats that for hosts that
-were unreachable.
+"""Announces the addresses of this host's containers by gratuitous ARP and IPv6 neighbour advertisements.
 
-Otherwise containers keep an address's previous MAC address in their neighbour tables, for up to half a
-minute. Local containers do not need the repetitions, and the kernel would copy each one to all of them.
+An address may have belonged to another container before. Without an announcement, other containers keep the
+previous MAC address in their neighbour tables, for up to half a minute.
+
+``EndpointAnnouncements`` announces each new address. ``Reannouncer`` repeats that for hosts that were
+unreachable at the time. The repetitions go only to other hosts: local containers do not need them, and the
+kernel would copy each one to every local container.
 """
 
 import asyncio
@@ -17,11 +20,11 @@ from tulle.host.netlink.arp import Announcer
 from tulle.networks.endpoints import Change, Endpoint, Endpoints
 
 PAUSES = (0.2, 1.1, 1.1, 1.1, 2.0)
-"""Seconds before each repetition: the path to a host may not work yet."""
+"""Seconds before each repetition. There are several, because the path to a host may not work yet."""
 
 BATCH_SIZE, PACE = 20, 0.1
-"""Announcements that are sent together, and seconds until the next ones. All hosts may announce at the same
-time, and each announcement reaches all hosts."""
+"""The number of announcements in a batch, and the seconds between batches. The rate is limited because all
+hosts may announce at the same time, and each announcement reaches all hosts."""
 
 log = logging.getLogger(__name__)
 
@@ -57,8 +60,10 @@ class EndpointAnnouncements:
             self._announcer = None
 
     def changed(self, change: Change) -> None:
-        """Stop announcing the addresses that an endpoint has lost, and announce its new ones. All are new
-        if its MAC address has changed, or if its interface has only now got a container."""
+        """Stop announcing the addresses that an endpoint has lost, and announce its new addresses.
+
+        All its addresses are new if its MAC address has changed, or its container has just become known.
+        """
         before, after = change.before, change.after
         if before is not None and after is None:
             self._addressed_at.pop(before.veth, None)
@@ -88,18 +93,18 @@ class EndpointAnnouncements:
 
 
 class Reannouncer:
-    """Announces the addresses that the ``sources`` return at that moment."""
+    """Repeats the announcements that other hosts may have missed. ``sources`` list the addresses in use."""
 
     def __init__(self, device: str) -> None:
         self.sources: list[Callable[[], Iterable[Announcement]]] = []
         self.device = device
-        """The bridge, or only its port towards the other hosts."""
+        """Where the announcements are sent: the bridge, or only its port towards the other hosts."""
         self._since = math.inf  # addresses that changed after this time are announced
         self._rounds = 0  # repetitions that are left
         self._task: asyncio.Task[None] | None = None
 
     def hosts_are_back(self, since: float) -> None:
-        """Hosts are reachable again that may have missed changes after ``since``."""
+        """Some hosts are reachable again: announce the addresses that have changed after ``since``."""
         self._since, self._rounds = min(self._since, since), len(PAUSES)
         if self._task is None:
             self._task = asyncio.get_running_loop().create_task(self._run())

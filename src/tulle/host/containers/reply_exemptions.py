@@ -1,8 +1,10 @@
 """Lets a container answer the clients of its published ports through the host, even if it uses a VPN.
 
-Routing rules exempt packets from these ports from the container's own default route
-(``reply_routing.exempt_replies``). But a process may also open connections from such a port, as torrent
-clients do. An nftables rule in the container marks their packets, so that they stay in the VPN.
+A VPN client in a container sets its own default route, which the replies would follow. So routing rules
+exempt the packets whose source port is published (``reply_routing.exempt_replies``).
+
+But a process may also open outbound connections from such a port, as torrent clients do. An nftables rule in
+the container marks the packets of those connections. Marked packets are not exempt, and stay in the VPN.
 """
 
 from tulle.host.containers import reply_routing
@@ -17,8 +19,11 @@ _OUTPUT = nft.Chain("output", "output", "route", -140)
 
 
 def exempt_replies(inside: Rtnl, ports: PortRanges) -> None:
-    """Add these ports, unless that is done. The calling thread is in the container. Raises OSError."""
-    with NftSocket() as kernel:
+    """Add both kinds of rules for these ports, unless they exist.
+
+    The calling thread is in the container. Raises OSError.
+    """
+    with NftSocket() as kernel:  # each nftables rule is recognized by its comment
         present = set(map(comment_of, kernel.rules(FAMILIES["inet"], TABLE)))
     missing = {
         comment: each for each in ports if (comment := "no reply {} {}-{}".format(*each)) not in present

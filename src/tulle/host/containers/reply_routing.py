@@ -1,7 +1,12 @@
 """The policy routing in a container that sends each reply through the interface of its request.
 
 Otherwise a container with several interfaces would send all replies to its one default route. Each interface
-has a routing table, ``_REPLY_TABLE`` plus its index, which rules select by the source address or port.
+has a routing table, ``_REPLY_TABLE`` plus its index, which rules select by the source address or port
+(``reply_through``).
+
+There is one exception. If the container sets a default route itself, as a VPN client does, its packets must
+follow that route (``follow_own_routes``). Only the replies of published ports still return through the host
+(``exempt_replies``). The list of priorities below shows how these rules combine.
 
 ``index`` is always the interface's index in the container.
 """
@@ -56,18 +61,18 @@ _MAIN_RULE = 32766  # the kernel's rule for the main table
 
 _ENGINE_GROUP = _REPLY_TABLE
 """The link group of other drivers' links that have had the default route."""
-_LOCAL = 2  # the type of a route to an own address
-_ON_LINK = 4
-_EXISTS, _NO_IPV6 = frozenset({errno.EEXIST}), frozenset({errno.EAFNOSUPPORT})
+_LOCAL = 2  # RTN_LOCAL: the type of a route to an own address
+_ON_LINK = 4  # RTNH_F_ONLINK
+_EXISTS, _NO_IPV6 = frozenset({errno.EEXIST}), frozenset({errno.EAFNOSUPPORT})  # errors to tolerate
 _IGNORE_DEFAULT_ROUTE = RuleKeywords(suppress_prefix=0)
 _MAIN_WITHOUT_DEFAULT_ROUTE = RuleKeywords(table=MAIN_TABLE) | _IGNORE_DEFAULT_ROUTE
 _MAX_RULE_PORT = 65534
 """The kernel refuses a routing rule for port 65535 (``fib_rule_port_range_valid`` in Linux 6.12), so that
 port's replies follow the default route."""
 OUTBOUND = 0x10000000
-"""The mark of packets from a published port that are no replies, such as a torrent client's."""
+"""The mark of packets from a published port that are not replies, such as a torrent client's."""
 _UPDATING = threading.Lock()
-"""A container's links are configured concurrently."""
+"""Serializes ``follow_own_routes``, because several threads can configure the links of one container."""
 
 
 def reply_route(
@@ -95,9 +100,10 @@ def reply_through(
 ) -> list[Request]:
     """Send packets from these addresses through this gateway instead of any other default route.
 
-    Over IPv6, the kernel picks such an address as the source even if there is no route, so these rules would
-    give outbound connections a route. There they match only TCP with a chosen source port, which a new
-    outbound connection lacks, and UDP from ports below the ephemeral range.
+    For IPv6, the kernel picks such an address as the source of a new connection even if there is no route. A
+    rule for all packets from the address would thus give outbound connections a route too. So the IPv6 rules
+    match only what looks like a reply: TCP that has a source port, which a new outbound connection lacks
+    while it is routed, and UDP from ports below the ephemeral range.
     """
     table = RuleKeywords(table=_REPLY_TABLE + index)
     if gateway.version == 4:
@@ -114,7 +120,10 @@ def reply_through(
 
 
 def replies_of_ports(index: int, gateway: IPv6Address, ports: PortRanges) -> list[Request]:
-    """Give packets from these ports a default route through this gateway, after ``reply_through``."""
+    """Give IPv6 packets from these ports a default route through docker_gwbridge's gateway.
+
+    The rules of ``reply_through`` take precedence.
+    """
     to_table = RuleKeywords(priority=_GWBRIDGE_TABLE, table=_REPLY_TABLE + index)
     rules = [RuleKeywords(priority=_GWBRIDGE_SPECIFIC_ROUTES) | _MAIN_WITHOUT_DEFAULT_ROUTE]
     rules += [_from_ports(*each) | to_table for each in ports if each.first <= _MAX_RULE_PORT]
@@ -145,11 +154,15 @@ def own_group(index: int) -> Request:
 def follow_own_routes(host: Rtnl, inside: Rtnl) -> None:
     """Let replies follow a default route that the container has set, such as to a VPN. Raises OSError.
 
-    Each tulle address gets a rule that tries the whole main table before ``reply_through`` applies. The rule
-    must ignore the engine's default route if that uses another link. A rule cannot ignore a link, only a link
-    group, so each tulle link has its ``own_group``, and another driver's link leaves group 0, in which
-    tunnels are. If there is no route to ignore, ``reply_through`` is skipped, so that nothing leaves through
-    the host when a VPN's default route disappears.
+    Each tulle address gets a rule that tries the whole main table before ``reply_through`` applies. There are
+    two cases:
+
+    - The engine has set the default route, on another link than the address's. The rule must ignore that
+      route, so that ``reply_through`` still applies. A rule cannot ignore a link, but only a link group. So
+      each tulle link has its ``own_group``, and another driver's link is moved out of group 0, which is where
+      the container's tunnels are.
+    - Otherwise, there is no route to ignore. A second rule then skips ``reply_through`` entirely, so that
+      nothing leaves through the host when a VPN's default route disappears.
 
     ``DefaultRoutes`` repeats this whenever the default route changes.
     """
@@ -161,7 +174,8 @@ def follow_own_routes(host: Rtnl, inside: Rtnl) -> None:
             routes = inside.dump(list_routes(MAIN_TABLE, family=FAMILY[version]))
             route = next((route for route in routes if route.is_default), None)
             default_link, gateway = (route.link, route.gateway) if route else (0, "")
-            if default_link in tulle_links and gateway:  # only the host has a permanent neighbour entry
+            if default_link in tulle_links and gateway:
+                # The engine's gateway is the host, which alone has a permanent neighbour entry.
                 entry = inside.get(find_neighbour(default_link, ip_address(gateway)))
                 is_from_engine = bool(entry and entry.is_permanent)
             else:
@@ -195,8 +209,11 @@ def _only_main_table(source: IPv4Address | IPv6Address, is_wanted: bool) -> Requ
 
 
 def _replace_rule(source: IPv4Address | IPv6Address, ignored_group: int | None) -> list[Request]:
-    """Replace the rule of this source without a gap: add the new rule, and then delete the oldest. If there
-    was no former rule, that deletes the new one, so a third request adds it again."""
+    """Replace the rule that tries the main table for this source, so that there is always such a rule.
+
+    The first request adds the new rule, and the second deletes the oldest rule. If there was no previous
+    rule, that deletes the new rule, so a third request adds it again.
+    """
     plain = _source_rule(source, _OWN_DEFAULT_ROUTE, RuleKeywords(table=MAIN_TABLE))
     new = _source_rule(
         source, _OWN_DEFAULT_ROUTE, RuleKeywords(table=MAIN_TABLE, suppress_group=ignored_group)
@@ -212,7 +229,10 @@ def exempt_replies(version: int, ports: PortRange) -> Request:
 
 
 def replies_of_backend(port: int, count: int, protocol: str) -> list[Callable[[int], Request]]:
-    """The rules in a backend of published ports. Each request is made with the index of the link."""
+    """The routing rules for a container that is a backend of ``count`` published ports, from ``port`` on.
+
+    Returns functions that build a request from the link's index.
+    """
     ports = PortRange(protocol, port, port + count - 1)
     exemptions = [lambda _: exempt_replies(4, ports), lambda _: exempt_replies(6, ports)]
     return [*exemptions, *(replies_of_server(port, count) if protocol == "udp" else ())]
@@ -221,7 +241,7 @@ def replies_of_backend(port: int, count: int, protocol: str) -> list[Callable[[i
 def replies_of_server(port: int, count: int = 1) -> list[Callable[[int], Request]]:
     """Like ``reply_through``, for a UDP server that lets the kernel choose the source of its replies.
 
-    Each request is made with the index of the link.
+    Returns functions that build a request from the link's index.
     """
     return [
         partial(_server_rule, port, count, family=address_family, main=main)

@@ -1,12 +1,14 @@
 """Finds the network namespaces that are mounted only outside of the daemon's mount namespace.
 
-A namespace is mounted on an empty file, and without that mount only the file is visible. This happens if
-Docker has its own mount namespace, like Ubuntu's snap. It also happens below /run/netns after `ip netns add`
-of iproute2 7, which ends the propagation of mounts from there to running services (iproute2's commit
-82c8b9fe511e).
+A network namespace is bind-mounted on an empty file, which Docker calls a *sandbox file*. The daemon sees
+only the empty file in two cases:
 
-The path through another process is found anew for each use, because an engine can restart while its
-containers run.
+- Docker has its own mount namespace, as Ubuntu's snap does.
+- The file is below /run/netns, after `ip netns add` of iproute2 7. That command ends the propagation of
+  mounts from there to running services (iproute2's commit 82c8b9fe511e).
+
+The daemon then opens the file through a process that has the mount, as /proc/PID/root/PATH. That path is
+checked at each use, because an engine can restart while its containers run.
 """
 
 import os
@@ -50,7 +52,10 @@ def is_bare_mount_point(file: Path) -> bool:
 
 
 def _is_mounted_in(root: Path, relative: Path) -> bool:
-    """Containers and other users choose their own files, so only root's processes on the host are trusted."""
+    """Whether a trusted process with this ``root`` sees a namespace at the ``relative`` path.
+
+    Only root's processes on the host are trusted, because containers and other users choose their own mounts.
+    """
     process, own = root.parent, _own_pid_namespace()
     with suppress(OSError):  # it has exited, or lacks the file
         if os.lstat(root / relative).st_dev == _namespace_device():
@@ -59,7 +64,7 @@ def _is_mounted_in(root: Path, relative: Path) -> bool:
 
 
 def _namespace_device() -> int:
-    """Namespaces of all kinds are files of one file system, nsfs."""
+    """The device number of nsfs, the one file system that has the namespaces of all kinds."""
     return _own_pid_namespace().st_dev
 
 
