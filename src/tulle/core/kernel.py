@@ -90,7 +90,11 @@ NO_WIREGUARD = WireguardUse(None, "", False)
 
 
 class Kernel:
-    """Created by ``open``. ``path`` is the data path, and ``exposure`` the host's addresses on the bridge."""
+    """This daemon's objects in the kernel. Create it with ``open``.
+
+    ``path`` is the data path, ``veths`` has the containers' interfaces, and ``exposure`` the host's own
+    addresses on the bridge.
+    """
 
     def __init__(
         self,
@@ -118,8 +122,8 @@ class Kernel:
         self._wireguard_missing = ""  # what the listeners were told last
         self._wireguard_endpoints: EndpointReconciler | None = None  # set by ``watch_endpoints``
         self.remove_on_close = not bridge.adopted
-        """Whether everything is removed after ``close``: after a reset, and while the daemon starts unless an
-        earlier one left a bridge."""
+        """Whether the daemon removes all kernel objects after ``close``. That is true after a reset. It is
+        also true during a start that has created the bridge, so that a failed start leaves nothing behind."""
         self.was_gateway = bool(firewall.routed.networks)
         """Whether a previous daemon had made this host the gateway of containers."""
         self.reannouncer = Reannouncer(bridge.name)  # repeats gratuitous ARP for hosts that were away
@@ -150,7 +154,7 @@ class Kernel:
         """The tables that ``release_tables`` will apply; None unless ``hold_tables`` is in effect."""
         # Which hosts may send tunnelled frames. ``_senders_check`` writes them in the background.
         self._senders: dict[str, float] = {}
-        """Until when each address is accepted: infinite for a current neighbour."""
+        """The time until which each address is accepted: infinite for a current neighbour."""
         self._requested_senders: frozenset[str] | None = None
         """The addresses in ``_senders`` when ``_senders_check`` was last requested."""
         self._member_addresses: frozenset[str] | None = None
@@ -229,8 +233,9 @@ class Kernel:
         return self.firewall.diagnosis.blocked_by
 
     def forget_path_mtus(self) -> None:
-        """Remove the path MTUs from the kernel's routing cache, so that it measures them again. IPv6 path
-        MTUs cannot be removed.
+        """Remove the IPv4 path MTUs from the kernel's routing cache, so that it measures them again.
+
+        IPv6 path MTUs cannot be removed.
         """
         try:
             sysctl.trigger("ipv4/route/flush")
@@ -242,14 +247,14 @@ class Kernel:
         self._tasks.spawn(GroupWatch(self.bridge.name, self.path.names.vxlan, on_change).run())
 
     def use_wireguard(self, peers: frozenset[WireguardPeer], members: frozenset[str]) -> None:
-        """Set the WireGuard peers. ``members``: the addresses of all hosts that may be one."""
+        """Set the WireGuard peers. ``members``: the tunnel addresses of all hosts that may become peers."""
         if self.wireguard is None:
             return
         if members != self._member_addresses:
             self._member_addresses = members
             self._senders_check.request()
         try:
-            self.wireguard.use(peers)  # as fast as passing it to a thread
+            self.wireguard.use(peers)  # it blocks, but no longer than passing it to a thread would
         except OSError as error:
             log.warning("WireGuard rejected a peer; this is tried again: %s", error)
 
@@ -269,14 +274,14 @@ class Kernel:
             self._wireguard_endpoints.correct(order)
 
     def use_relays(self, tables: RelayTables) -> None:
-        """Set the paths through kernel relays, and the hosts for which this host is one."""
+        """Set this host's paths through kernel relays, and the paths that this host relays for others."""
         if self.relay_rules is not None:
             self.relay_rules.use(tables)
 
     def use_tables(self, tables: Tables, moved: Mapping[ShortId, ShortId] | None = None) -> None:
         """Set the forwarding tables, and accept tunnelled frames from their neighbours only.
 
-        ``moved``: see ``UseTables``.
+        ``moved``: the short ids that have changed; see ``UseTables``.
         """
         if moved:
             self.path.move_peers(moved)
@@ -287,7 +292,8 @@ class Kernel:
         self._uses_sleeve = any(hop.transport is TransportKind.SLEEVE for hop in hops)
         self._allow_senders(frozenset(hop.remote_ip for hop in hops if hop.transport is TransportKind.VXLAN))
         change = self.path.apply(tables)  # last: after an error, only this step is retried
-        # Frames to a forgotten MAC address are flooded, so that all hosts could read them.
+        # Forget the MAC addresses behind lost hosts, but not in an encrypted cluster: frames to an unknown
+        # MAC address are flooded, so all hosts could read them.
         if change.drop_routes and not self.sleeve.is_encrypted:
             self.path.forget_peers(change.drop_routes)
 
@@ -323,7 +329,8 @@ class Kernel:
 
     def describe(self) -> list[KernelObject]:
         """All kernel objects that tulle owns, except the firewall's, in their desired state."""
-        # During a change, ``routed`` and ``published`` turn forwarding on themselves, so that is no repair.
+        # While ``routed`` or ``published`` is changing, it turns forwarding on itself. Leave forwarding out
+        # meanwhile, or the reconciler would count that as a repair.
         is_changing = self.routed.is_changing or self.published.is_changing
         forwarding = [Forwarding(self.bridge.name)] if self.firewall.forwards and not is_changing else []
         return [
@@ -354,7 +361,7 @@ class Kernel:
         self.sleeve.use_tap(self.path.tap)
         if self._on_frame is not None:
             self.path.tap.on_frame(self._on_frame)
-        self.exposure.restore(bridge)  # even an adopted bridge may be new: an earlier attempt has failed
+        self.exposure.restore(bridge)  # even if it is ``adopted``: a failed attempt may have created it
         self.bridge = bridge
         await self.rejoin()
 
@@ -392,7 +399,8 @@ class Kernel:
                 self._wireguard_missing = missing
                 for listener in self.wireguard_listeners:
                     listener(missing)
-        # A slow start has no tables yet. The previous daemon's senders stay until then, except in a `join`.
+        # During a slow start, there are no forwarding tables yet. The firewall keeps the previous daemon's
+        # senders until there are, unless this host is joining another cluster.
         if self._requested_senders is not None or self._held_tables is not None:
             self._expire_senders()
         refused = self.path.counters()[Counter.DROP_CONNECTIONS_FULL]
@@ -423,7 +431,7 @@ class Plan:
     bypass: bool
     """Whether frames skip the bridge, and may take the fast path."""
     pm_qos: bool
-    """Whether the CPUs stay awake for small frames."""
+    """Whether the sleeve keeps the CPUs out of deep sleep while it carries small frames."""
     mark: str
     """A salted hash of the password, kept on the VXLAN device. Unencrypted tunnels that a daemon with another
     mark has left behind are closed."""
@@ -431,21 +439,25 @@ class Plan:
     keep_cleartext: bool = False
     """Whether unencrypted tunnels stay for a moment, because the cluster was just encrypted."""
     same_cluster: bool = False
-    """Whether a previous daemon with a password was in this cluster, whatever its mark is."""
+    """Whether the previous daemon is known to have been in this cluster, even if its mark differs."""
 
     @property
     def tunnel_port(self) -> int:
         return self.port + 1
 
     def allowed_tables(self, found: Tables, mark: str) -> Tables:
-        """The part of a previous daemon's forwarding tables that may still be used. ``mark`` is its mark."""
+        """The part of a previous daemon's forwarding tables that may still be used. ``mark`` is its mark.
+
+        Tunnels inside WireGuard stay if this host uses WireGuard. An unencrypted tunnel stays only if that
+        daemon was in the same cluster, and the tunnel's address is in ``cleartext_subnets``.
+        """
         if self.keep_cleartext:
             return found
-        is_ours = mark == self.mark or (self.same_cluster and bool(mark))
+        is_same_cluster = mark == self.mark or (self.same_cluster and bool(mark))
 
         def may_stay(address: str) -> bool:
             is_encrypted = self.wireguard.key is not None and is_inside(address)
-            return is_encrypted or (is_ours and is_within(address, self.cleartext_subnets))
+            return is_encrypted or (is_same_cluster and is_within(address, self.cleartext_subnets))
 
         return found.without_unencrypted(may_stay)
 

@@ -21,7 +21,7 @@ def kernel_plan(
 ) -> Plan:
     """The desired bridge, firewall, veths and tunnels for these options and this peer ID.
 
-    ``mark`` is a hash of the password, by which a later daemon notices that the tunnels had another one.
+    ``mark`` is a hash of the password, by which a later daemon notices that the password has changed.
     """
     resolver, mac, api = own_resolver(options), bridge_mac(name), options.http_addr
     return Plan(
@@ -69,6 +69,9 @@ def own_resolver(options: LaunchOptions) -> IPv4Address | None:
 
 
 def closed_ports(options: LaunchOptions) -> tuple[int, ...]:
-    """The TCP ports of the HTTP API, which are blocked for containers. Prometheus may run in a pod."""
+    """The TCP ports of the HTTP API, which the firewall blocks for containers.
+
+    On Kubernetes, the metrics port stays open, because Prometheus may run in a pod.
+    """
     addresses = (options.http_addr, options.status_addr, None if options.kubernetes else options.metrics_addr)
     return tuple(sorted({address.port for address in addresses if isinstance(address, TcpAddress)}))

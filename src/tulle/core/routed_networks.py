@@ -1,9 +1,9 @@
 """Decides for which container networks this host is the default gateway, and applies that to the firewall.
 
-Docker's driver, the other runtimes and egress gateways each have a source, which says what it needs now.
-Their union goes into the firewall (``host/firewall/default_gateway.py``), and forwarding is turned on for it.
-The networks of the previous daemon stay until ``forget_earlier``, because the sources appear one after the
-other while containers keep running.
+Docker's driver, the other runtimes and egress gateways each add a *source*: a function that returns the
+networks that they need now. The union goes into the firewall (``host/firewall/default_gateway.py``), and
+forwarding is turned on for it. The networks of the previous daemon stay until ``forget_earlier``, because the
+sources are added one after the other while containers keep running.
 
 A ``Routed`` value has the ``networks`` that are routed, and the exceptions: subnets ``without`` a gateway
 here, such as subnets of internal networks, which must have no egress. The firewall decides by source address,
@@ -11,8 +11,8 @@ so an exception is needed where such a subnet lies inside a routed network. Exce
 
 Two networks can also use the same addresses. Suppose that 10.1.0.0/16 is routed, and an internal network has
 10.1.2.0/24, with one container at 10.1.2.5. The sources exclude the whole /24, which also cuts off the routed
-network's containers in it. So ``by_address`` returns the /24 in ``networks`` and 10.1.2.5/32 in ``without``.
-The firewall then routes 10.1.0.0/16, except for 10.1.2.5.
+network's containers in it. So a special source (``narrow_by``) returns the /24 in ``networks`` and
+10.1.2.5/32 in ``without``. The firewall then routes 10.1.0.0/16, except for 10.1.2.5.
 """
 
 import asyncio
@@ -47,8 +47,11 @@ class RoutedNetworks:
         self._sources.append(source)
 
     def narrow_by(self, source: Callable[[], Routed]) -> None:
-        """Narrow the exceptions to single addresses. This source's ``networks`` are the subnets that a routed
-        and an internal network share. There, its ``without`` replaces the exceptions of the other sources."""
+        """Set the source that narrows the exceptions to single addresses.
+
+        Its ``networks`` are the subnets that a routed and an internal network share. Inside these subnets,
+        its ``without`` replaces the exceptions of the other sources.
+        """
         self._by_address = source
 
     async def forget_earlier(self) -> None:
@@ -58,7 +61,7 @@ class RoutedNetworks:
 
     async def reconcile(self) -> None:
         """Ask all sources, and apply the result. Raises UserError and OSError."""
-        await uncancelled(self._reconcile())  # the firewall would take a half-applied change for done
+        await uncancelled(self._reconcile())  # the firewall would treat a half-applied change as done
 
     async def _reconcile(self) -> None:
         async with self._lock:

@@ -1,7 +1,8 @@
 """Handles the requests that connect and disconnect containers.
 
-Each request changes the container's records, and then reconciles. After an error, the container has what it
-had before.
+Each request changes the container's stored *records*, one ``Attachment`` for each of its networks. It then
+calls ``reconcile``, which applies the records to the kernel. After an error, the container has what it had
+before.
 
 The engine of a request says who manages the container; ``NAMESPACE`` is a bare network namespace that a user
 attaches.
@@ -31,10 +32,12 @@ from tulle.networks.network import SHARED, Network
 
 
 class Containers(AttachmentReconciler):
+    """Adds the requests to the base class, which applies the records and handles exiting containers."""
+
     async def attach(self, request: AttachRequest) -> list[IPv4Interface]:
         """Connect a container to a network, or give it more addresses there. Returns the requested ones.
 
-        All is saved when this returns. After an error, the container has what it had before. Raises
+        All is on disk when this returns. After an error, the container has what it had before. Raises
         RequestCancelled if it exits while it waits for an address.
         """
         ENGINES.setdefault(request.engine.name, request.engine)  # a record stores only the engine's name
@@ -56,7 +59,9 @@ class Containers(AttachmentReconciler):
         ref = request.container
         async with self.rollback_on_error(ref.id):
             before = self.attachments.get(ref.id, network)
-            if before is not None and request.engine.routed:  # Podman and CNI; users may attach again
+            if (
+                before is not None and request.engine.routed
+            ):  # Podman and CNI connect only once; users may repeat
                 shown = request.network or "tulle"
                 raise UserError(f"the container is on the network {shown} already", 409)
             if before is None and network.isolated:
@@ -72,14 +77,17 @@ class Containers(AttachmentReconciler):
         return addresses
 
     def _with_engine_identity(self, request: AttachRequest) -> AttachRequest:
-        """If a user attaches a Podman or CNI container, keep its id there, which its allow rules use."""
+        """If a user attaches a Podman or CNI container, keep its id in that engine: allow rules use it."""
         for record in self.attachments.of(request.container.id) if request.engine == NAMESPACE else ():
             if record.plugin_attachment:
                 return replace(request, attachment=record.plugin_attachment, names=record.names or None)
         return request
 
     async def _end_predecessor(self, container: Container) -> None:
-        """End the records of an earlier network namespace with this id, which a process may keep alive."""
+        """Remove the records of an earlier network namespace that had the same id, such as ``netns:web``.
+
+        Its exit may not have been noticed, because a process can keep a deleted namespace alive.
+        """
         records = self.attachments.of(container.id)
         if records and not records[0].kind.keeps_addresses:
             current = await netns_lookup.find_container(container.reference, container.id)
@@ -108,7 +116,7 @@ class Containers(AttachmentReconciler):
         wanted = Attachment.requested(request, container, network, addresses, before)
         if before is None:
             default_mac = self.networks.mac(network, addresses[0].ip)
-            # A requested MAC address that tulle itself generated is no choice of a user.
+            # If the requested MAC address is one that tulle has generated, a user has not chosen it.
             others = self.endpoints if request.mac else ()
             generated = [other.mac for other in others if mac_bytes(other.mac).startswith(SHARED_PREFIX)]
             mac = chosen_mac(request.mac, network, [default_mac, *generated])
@@ -137,7 +145,7 @@ class Containers(AttachmentReconciler):
     async def replace_address(
         self, container_id: str, network: Network, former: IPv4Interface, free: IPv4Interface
     ) -> IPv4Interface:
-        """Give a running container a free address in place of another one. Its names follow.
+        """Give a running container the address ``free`` in place of ``former``, and move its DNS names.
 
         Raises UserError.
         """
@@ -158,7 +166,10 @@ class Containers(AttachmentReconciler):
         return new
 
     async def rename(self, container_id: str, former: str, name: str) -> None:
-        """An engine has renamed a container: its default name follows. Raises UserError and OSError."""
+        """Change the default DNS name of a container that its engine has renamed.
+
+        Raises UserError and OSError.
+        """
         async with self.veths.locks.of(container_id):
             for record in self.attachments.of(container_id):
                 zone = self.networks.zone(self.networks.with_id(record.network))
@@ -175,8 +186,9 @@ class Containers(AttachmentReconciler):
                 await self.veths.describe(replace(endpoint, container=replace(endpoint.container, name=name)))
 
     async def detach(self, request: DetachRequest) -> list[IPv4Interface]:
-        """Remove the requested addresses; without any, the addresses in the default subnet, or on an isolated
-        network. With its last address, the container loses its interface and its names.
+        """Remove addresses from a container, and return them. ``DetachRequest`` says which.
+
+        With its last address, the container loses its interface and its names.
         """
         async with self.veths.locks.of(request.container.id):
             return await uncancelled(self._detach(request))
@@ -185,7 +197,7 @@ class Containers(AttachmentReconciler):
         container_id, network = request.container.id, self.network(request.network)
         record = self.attachments.get(container_id, network)
         current: Sequence[IPv4Interface] = record.addresses if record is not None else ()
-        if record is None:  # addresses that were allocated for it by the API
+        if record is None:  # it may still hold addresses that were allocated with `POST /ip`
             held = self.networks.addresses.by_network(self.addresses.held_by(container_id))
             current = next((addresses for held_network, addresses in held if held_network == network), ())
             if not current and not is_engine_id(container_id) and not network.isolated:
@@ -203,14 +215,14 @@ class Containers(AttachmentReconciler):
     async def connect(
         self, container: Container, addresses: Sequence[IPv4Interface], wiring: Wiring
     ) -> Endpoint:
-        """Create an interface that an engine will move into its container. The engine has the record."""
+        """Create an interface that an engine will move into its container. No record is stored for it."""
         async with self.veths.locks.of(wiring.veth):
             default_mac = self.networks.mac(wiring.network, addresses[0].ip)
             mac = chosen_mac(wiring.mac or "", wiring.network, [default_mac]) or default_mac
             return await self.veths.connect(container, addresses, replace(wiring, mac=mac))
 
     async def disconnect(self, endpoint: Endpoint) -> None:
-        """Disconnect a container from a network, and release its addresses, unless an engine has them."""
+        """Disconnect a container from a network, and release its addresses unless Docker's driver does."""
         async with self.veths.locked(endpoint.veth) as current:
             if current is not None and current.engine.moves_interface:  # an endpoint of the Docker driver
                 await uncancelled(self.veths.remove(current))
@@ -220,7 +232,10 @@ class Containers(AttachmentReconciler):
                 await uncancelled(self.withdraw(current.container.id, current.network, leaving))
 
     async def detach_all(self) -> None:
-        """Disconnect every container that users connected, also at its next start."""
+        """Disconnect all containers except those of Docker's network driver.
+
+        Stopped containers lose their records too, so they are not connected at their next start.
+        """
         for endpoint in self.endpoints:
             if not endpoint.engine.moves_interface:
                 await self.disconnect(endpoint)

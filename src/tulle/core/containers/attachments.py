@@ -1,7 +1,7 @@
 """The stored records of connected containers: what each should have on each of its networks.
 
-``reconcile`` makes the kernel, the allocator and the names follow them. So a restart continues from the same
-records as a request.
+``reconcile`` makes the kernel, the allocator and the DNS names follow these records. It does that in the same
+way after a request and after a restart of the daemon.
 
 A record belongs to ``container.id``: Docker's id, or else a reference to the container's network namespace.
 The inventory knows a Podman container by Podman's id instead, which is the record's ``runtime_id``.
@@ -31,7 +31,7 @@ class Attachment(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     - ``network``: the id of an isolated network; empty for the shared network.
     - ``chosen``: the ``addresses`` that a user chose; the others can be replaced.
     - ``interface``, ``mac``: as a user or an engine chose them.
-    - ``hostname``: the DNS name that a user chose. Without it, the container has ``names``.
+    - ``hostname``: the DNS name that a user chose. Without it, the container gets the default ``names``.
     - ``plugin_attachment``: the container's id in CNI or Podman (see ``Endpoint``).
     - ``aliases``: all DNS names that it had when it exited, with their addresses.
     - ``allow``: the allow rules of a request, until the request has succeeded and the policy has stored them.
@@ -61,7 +61,7 @@ class Attachment(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
     @classmethod
     def of(cls, endpoint: Endpoint) -> Attachment:
-        """A record for a connected container whose own record was lost."""
+        """Rebuild the record of a connected container from its endpoint, after the stored record was lost."""
         return cls(
             container=endpoint.container,
             network=network_key(endpoint.network),
@@ -80,7 +80,7 @@ class Attachment(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         addresses: Iterable[IPv4Interface],
         before: Attachment | None,
     ) -> Attachment:
-        """The record after this request, for which the container gets these addresses."""
+        """The record ``before`` (None: there was none), changed by a request that has got these addresses."""
         known = before or cls(container=container)
         own_name = (request.container.hostname,) if request.container.hostname is not None else ()
         manual = {address.interface for address in request.addresses if isinstance(address, ManualAddress)}
@@ -166,7 +166,7 @@ class Attachments:
                     found = msgspec.json.decode(value, type=Attachment, dec_hook=lambda to, text: to(text))
                     self._known.setdefault(found.container.id, {})[found.network] = found
             except msgspec.MsgspecError, ValueError:
-                keep(Save(kind, key, None))  # the kernel still describes the container
+                keep(Save(kind, key, None))  # drop it; ``takeover`` rebuilds it from the container's veth
 
     def __iter__(self) -> Iterator[Attachment]:
         return iter([record for records in self._known.values() for record in records.values()])

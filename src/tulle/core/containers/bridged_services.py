@@ -1,7 +1,8 @@
-"""The Compose services that a container reaches only over one of Docker's own networks.
+"""Finds the Compose services that a container reaches only over one of Docker's own networks.
 
-A project can keep its bridge and put only its front end on a tulle network, where another project also has
-a ``db``. The project's own service comes first, so tulle leaves its names to Docker's resolver.
+For example, a project keeps ``db`` on its bridge, and puts only its front end on a tulle network. Another
+project has a ``db`` on that tulle network. The front end must still reach its own project's ``db``, so
+tulle's DNS server leaves that name to Docker's resolver. ``DnsViews`` gets such names from ``names_for``.
 
 A bridge here is any network of another driver than tulle's.
 """
@@ -43,11 +44,11 @@ class BridgedServices:
         return affected
 
     def names_for(self, endpoint: Endpoint) -> frozenset[str]:
-        """The names to leave to Docker for this client: the services of its project with which it shares
-        a bridge, but no tulle network.
+        """The DNS names to leave to Docker when the container of this endpoint queries them.
 
-        Until Docker has described the client, its project is unknown. The result is then every name that
-        could qualify: of all bridged services, and of all links.
+        They belong to the services of its project with which it shares a bridge, but no tulle network. Until
+        Docker has described the container, its project is unknown. The result is then every name that could
+        qualify: the names of all bridged services, and of all links.
         """
         client = self._inventory.of(endpoint)
         if client is None or client.labels.pending:
@@ -72,7 +73,7 @@ class BridgedServices:
         return frozenset(names)
 
     def _bridges(self, container: ContainerInfo) -> set[str]:
-        """The ids of its networks of other drivers."""
+        """The ids of a container's networks that have another driver than tulle's."""
         others = (interface for interface in container.interfaces if not self._endpoints.at(interface.veth))
         return {interface.network_id for interface in others}
 

@@ -5,9 +5,11 @@
     Docker's driver   ``moves_interface``  the driver arranges that, not this module
     attached          neither              only for IPv6, and only with ``has_egress``
 
+An *attached* container was connected while it ran, for example by ``tulle container attach``.
+
 As soon as one container needs the gateway, the firewall forwards and masquerades for all networks that allow
-it (``network.routed``, ``RoutedNetworks``). Attached containers share these networks, so the firewall gets
-their addresses and keeps them from the host's services.
+it (``network.routed``, ``RoutedNetworks``). Attached containers are on the same networks, but may reach only
+DNS and ping on the host. So the firewall also gets their addresses, and keeps them from other services.
 """
 
 import asyncio
@@ -29,7 +31,7 @@ log = logging.getLogger(__name__)
 
 
 class DefaultGateway:
-    """``set_attached`` gives the firewall the addresses of the attached containers."""
+    """Keeps the firewall up to date. ``set_attached`` gives it the attached containers' addresses."""
 
     def __init__(
         self,
@@ -54,7 +56,8 @@ class DefaultGateway:
     def changed(self, change: Change) -> None:
         """Schedule the updates that a changed endpoint needs.
 
-        A container can get its route without ``present``, when it is connected to the bridge again.
+        ``present`` alone does not suffice: a container also gets its default route when ``Veths.rejoin``
+        connects it to the bridge again.
         """
         if any(map(_is_attached, change.endpoints)):
             self.attached_check.request()
@@ -80,8 +83,11 @@ class DefaultGateway:
                 log.warning("attached containers reach other networks over IPv4 only: %s", error)
 
     async def take_over(self, was_gateway: bool) -> None:
-        """Remain the gateway of containers that a previous daemon connected. Attached containers use it for
-        IPv6, but only if that daemon ``was_gateway``."""
+        """Remain the gateway of the containers that a previous daemon connected.
+
+        ``was_gateway``: that daemon had made this host a gateway. Only then can attached containers have used
+        it for IPv6.
+        """
         await self._restrict_attached()
         ours = [endpoint for endpoint in self._veths.endpoints if not endpoint.engine.moves_interface]
         self._has_loopback_access = any(endpoint.engine.routed for endpoint in self._veths.endpoints)
@@ -89,7 +95,7 @@ class DefaultGateway:
             await self._route_networks()
 
     def describe(self) -> list[KernelObject]:
-        """What the reconciler restores."""
+        """The kernel objects for the reconciler: the settings for reaching containers through loopback."""
         is_used = any(endpoint.engine.routed for endpoint in self._veths.endpoints)
         return loopback_access(self._veths.bridge) if is_used and self._has_loopback_access else []
 
@@ -102,6 +108,7 @@ class DefaultGateway:
         await self._routed_networks.reconcile()
 
     def _wanted(self) -> Routed:
+        """The source for ``RoutedNetworks``: the subnets to route, and those that must have no egress."""
         if not self._is_needed:
             return NOBODY
         networks = self._networks.all()

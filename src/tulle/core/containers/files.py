@@ -118,18 +118,18 @@ def _report(container_id: str, error: Exception) -> None:
 
 def _write_hosts(name: str, entries: Iterable[tuple[str, IPv4Address]]) -> None:
     path = NETNS_DIRECTORY / name / "hosts"
-    # An empty file has nothing to keep, and a full disk may have left it.
+    # An empty file may be replaced: it has nothing to keep, and tulle may have left it on a full disk.
     if path_exists(path) and path.stat().st_size and not _is_ours(path):
         raise UserError(f"{path} was not written by tulle, so it stays as it is")
     path.parent.mkdir(parents=True, exist_ok=True)
     lines = ["127.0.0.1\tlocalhost", "::1\tlocalhost", *(f"{ip}\t{host}" for host, ip in entries)]
     data = (_HOSTS_MARK + "\n".join(lines) + "\n").encode()
     if path_exists(path):
-        overwrite_file(path, data)  # running processes have mounted it
+        overwrite_file(path, data)  # in place, because running processes have mounted it
     else:
         replace_file(path, data, 0o644, sync=False)
 
 
 def _is_ours(hosts: Path) -> bool:
-    """Whether this hosts file was written here. Others can have any encoding."""
+    """Whether tulle has written this hosts file. It is read as bytes: a user's file can have any encoding."""
     return path_exists(hosts) and hosts.read_bytes().startswith(_HOSTS_MARK.encode())

@@ -1,10 +1,11 @@
-"""The host's own addresses on the container network.
+"""Keeps the host's own addresses on the container network (``tulle daemon expose``) consistent.
 
 Such an address is on the bridge, in IPAM, in the state file, and maybe in DNS. It is released only after the
-bridge has lost it, so that no container gets it too.
+bridge has lost it, so that no container gets it while the host still has it.
 
-A new address is *provisional* until it is confirmed, and lasts only while a request wants it. Any other
-address of the bridge lasts until it is withdrawn, even if another process has added it.
+A new address is *provisional* until its request has succeeded and calls ``confirm``. A provisional address
+lasts only while some request wants it. Any other address of the bridge lasts until ``withdraw``, even if
+another process has added it.
 """
 
 from collections.abc import Callable, Iterable, Sequence
@@ -22,13 +23,13 @@ from tulle.networks.container_reference import EXPOSED_HOST
 from tulle.problems import Code
 
 KIND = "exposed"
-"""A record for each address, such as "10.32.0.1/12": b"1" with masquerading, b"0" without, and then
-``_NO_FORWARD`` unless the host forwards other machines' connections."""
+"""The kind of the stored records. The key is an address, such as "10.32.0.1/12". The value is b"1" with
+masquerading or b"0" without. ``_NO_FORWARD`` follows unless the host forwards other machines' connections."""
 _NO_FORWARD = b" no-forward"
 
 
 class HostAddresses:
-    """Changes must not overlap. They raise UserError and OSError."""
+    """The caller must not run two changes concurrently. They raise UserError and OSError."""
 
     def __init__(
         self,
@@ -38,7 +39,10 @@ class HostAddresses:
         keep: Callable[[Save], None],
         is_requested: Callable[[IPv4Interface], bool],
     ) -> None:
-        """``exposure`` changes the bridge and the firewall. ``keep`` queues a record for the disk."""
+        """``exposure`` changes the bridge and the firewall. ``keep`` queues a record for the disk.
+
+        ``is_requested`` returns whether a request in progress wants an address.
+        """
         self._addresses, self._names, self._exposure = addresses, names, exposure
         self._keep, self._is_requested = keep, is_requested
         self._provisional: set[IPv4Interface] = set()
@@ -86,7 +90,7 @@ class HostAddresses:
                 self._keep(Save(KIND, str(exposed.address), value))
 
     def confirm(self, interfaces: Iterable[IPv4Interface]) -> None:
-        """Keep these addresses without a request. This may overlap with a change."""
+        """Make these addresses permanent. Unlike the other methods, this may be called during a change."""
         self._provisional.difference_update(interfaces)
 
     async def reconcile_bridge(self) -> None:

@@ -1,4 +1,4 @@
-"""Asks the kernel whether a container accepts clients."""
+"""Asks the kernel whether a container accepts clients, by looking at its listening sockets."""
 
 import logging
 from functools import partial
@@ -17,8 +17,8 @@ log = logging.getLogger(__name__)
 async def is_listening(containers: Containers, container: ContainerInfo) -> bool:
     """Whether a container listens on all its published ports, or on any port if it publishes none.
 
-    Only endpoints that can have DNS names are considered. ``name_holder`` is the ID under which an endpoint's
-    names and published ports are registered, or "".
+    Only endpoints that can have DNS names are considered. Those have a ``name_holder``, the ID under which
+    their names and published ports are registered.
     """
     endpoints = [
         endpoint

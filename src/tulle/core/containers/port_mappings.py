@@ -1,9 +1,11 @@
 """Publishes ports of containers on their host, for engines that leave this to their network plugin.
 
-The DNAT rules are the same as for *cluster-wide* ports, which every host forwards to backends anywhere, but
-have one backend. Each container has its own nftables tables, one per IP version, so that they can be written
-before it starts. The table of the cluster-wide ports would not do: a restarted daemon leaves it unchanged
-until it has learned the cluster's DNS names, which determine the backends.
+tulle's *cluster-wide* ports, which every host forwards to backends anywhere, use the same kind of DNAT rules.
+Here, each rule has only one backend.
+
+Each container has its own nftables tables, one per IP version, so that they can be written before it starts.
+The table of the cluster-wide ports cannot be used: a restarted daemon leaves that table unchanged until it
+has learned the cluster's DNS names, which determine the backends.
 """
 
 import asyncio
@@ -28,16 +30,16 @@ from tulle.resources.port_forms import Port
 from tulle.resources.published_ports import Backend
 
 Addresses = dict[int, IPv4Address]
-"""A container's address for each IP version (4, 6) over which it is reached. Both have the IPv4 address:
-the IPv6 rules derive their target from it, by putting tulle's IPv6 prefix in front."""
+"""The keys are the IP versions (4, 6) over which a container is reached. Both values are its IPv4 address:
+the IPv6 rules derive their target from that address, by putting tulle's IPv6 prefix in front."""
 
 _PRIORITY = -101
-"""Before the port mappings of other processes."""
+"""The priority of the nftables chains: before the port mappings of other processes."""
 _PROTOCOLS = ("tcp", "udp")
 _LOOPBACK_6 = "::1"
 _FILTERS_BRIDGED = "bridge/bridge-nf-call-ip6tables"
-"""If this is on, the kernel translates replies to ::1 before they arrive at the bridge, and drops them there.
-"""
+"""With this sysctl on, the kernel translates replies to ::1 before they arrive at the bridge, and drops them
+there."""
 
 
 class _Publication(NamedTuple):
@@ -46,7 +48,10 @@ class _Publication(NamedTuple):
 
 
 class PortMappings:
-    """Writes the tables again after another process has changed them, or their container's address has."""
+    """Writes each container's tables (``present``), and removes them (``absent``).
+
+    The reconciler has them written again if another process changes them, or the container's address changes.
+    """
 
     def __init__(self, veths: Veths, own_tables: OwnTables) -> None:
         self._veths, self._own_tables = veths, own_tables
@@ -61,7 +66,7 @@ class PortMappings:
                 self._published[veth] = _Publication(self._reachable(endpoint), ports)
                 for version, owned_table in self._tables_of(veth).items():
                     owned_table.expect(commands(veth, version, *self._published[veth]))
-                # That daemon may have stopped before this step.
+                # The previous daemon may have stopped between writing the tables and this step.
                 self._veths.exempt_replies(endpoint, _container_side(ports))
 
     async def present(self, endpoint: Endpoint, ports: Sequence[Published]) -> None:
@@ -108,8 +113,8 @@ class PortMappings:
     async def differences(self, complete: bool) -> list[Difference]:
         """The containers whose tables another process has changed, or whose address has changed.
 
-        The tables are read only if ``complete``. False means that the kernel has reported no change since the
-        last comparison.
+        The tables are read only if ``complete``, which is false if the kernel has reported no change since
+        the last comparison.
         """
         tables = [(veth, owned) for veth in self._published for owned in self._tables_of(veth).values()]
         changed = await asyncio.to_thread(_changed, tables) if complete and tables else set()
@@ -135,6 +140,7 @@ class PortMappings:
 
 
 def _container_side(ports: Iterable[Published]) -> PortRanges:
+    """The ports in the container to which these mappings forward."""
     return port_ranges(
         (protocol, port.container_port + offset)
         for port in ports
@@ -144,7 +150,7 @@ def _container_side(ports: Iterable[Published]) -> PortRanges:
 
 
 async def _move_udp_clients(ports: Sequence[Published], addresses: Collection[IPv4Address]) -> None:
-    """Delete the conntrack entries of UDP flows from these ports to any other than these addresses."""
+    """Delete the conntrack entries of UDP flows that these ports forward to other addresses than these."""
     backends = {
         Port(protocol, mapping.host_port, mapping.range): [
             Backend(address, mapping.container_port) for address in addresses

@@ -1,8 +1,11 @@
-"""The notes by which hosts with tulle 0.16 learn the names of a project. Later releases read the records.
+"""The advertisements by which hosts with tulle 0.16 learn the DNS names of a Compose project or Nomad job.
 
-A container's *entries* are its service name and aliases, and after ``@`` a name by which its DNS records are
-recognized. The container ``shop-web-1`` gives ``web`` and ``@shop-web``. A container with a custom name gives
-the first 12 characters of its ID instead, which are one of its DNS names.
+Later releases read the container records instead.
+
+A container advertises these *entries*: its service name, its aliases, and ``@`` followed by a name by which
+its DNS records are recognized. For example, the container ``shop-web-1`` gives ``web`` and ``@shop-web``. For
+a container with a custom name, ``@`` is followed by the first 12 characters of its ID, which are one of its
+DNS names.
 """
 
 from collections.abc import Sequence

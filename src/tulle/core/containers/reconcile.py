@@ -2,10 +2,12 @@
 
 A container's life cycle:
 
-1. A request stores its record, and ``reconcile`` connects it. If it has to be tried again, the container is
-   in ``unreconciled`` until that succeeds. The same function runs after an error and after a restart.
-2. When its interface disappears, ``end_if_gone`` checks whether it has exited. If not, step 1 repeats.
-3. If it has, ``end`` removes its records and releases its addresses. If its engine may start it again,
+1. A request stores a record (``Attachment``) for the container, and ``reconcile`` connects the container. The
+   same function runs after an error and after a restart. A container that needs another attempt is in
+   ``unreconciled`` until an attempt succeeds.
+2. When its interface disappears, ``end_if_gone`` checks whether the container has exited. If it still runs,
+   ``reconcile`` gives it a new interface.
+3. If it has exited, ``end`` removes its records and releases its addresses. If its engine may start it again,
    ``pause`` keeps both instead, and clears the record's ``reference``. This is not ``docker pause``.
 
 Every change takes the container's lock, reads the state, changes the records, reconciles, and waits for the
@@ -57,8 +59,11 @@ async def _no_default_route(endpoint: Endpoint) -> None:
 
 
 class AttachmentReconciler:
-    """Callers hold the lock of the container that they change. A network *key* is the id of an isolated
-    network, or "" for the shared network."""
+    """Applies the records of containers. The subclass ``Containers`` adds the requests that change them.
+
+    Callers hold the lock of the container that they change. A network *key* is the id of an isolated network,
+    or "" for the shared network.
+    """
 
     def __init__(
         self,
@@ -89,11 +94,11 @@ class AttachmentReconciler:
         self.published = published or PortMappings(veths, OwnTables())  # the host ports of each veth
         self.unreconciled: set[str] = set()  # containers that could not be reconciled yet
         self._exit_checks = Tasks()
-        """The running checks whether a container that has lost its interface has exited."""
+        """The running calls of ``_check_exit``."""
         self.exit_listeners: list[Callable[[str], None]] = []
         """Called for each container of an engine that seems to have exited."""
         self.record_sources: list[Callable[[ContainerInfo, ContainerRecord], ContainerRecord]] = []
-        """Each lets a runtime complete the gossiped record of a running container (``records``)."""
+        """Functions with which runtimes complete the gossiped record of a running container (``records``)."""
         veths.events.changed.subscribe(Subscriber.ATTACHMENTS, self._endpoint_changed)
 
     async def reconcile(
@@ -101,8 +106,8 @@ class AttachmentReconciler:
     ) -> None:
         """Make a container have what these records say, and nothing else.
 
-        Without a difference, this does nothing. ``repaired``: the key of a network on which the interface's
-        settings are corrected too. Raises UserError and OSError.
+        This does nothing if the container already has that. ``repaired``: the key of a network on which the
+        interface is configured again in any case. Raises UserError and OSError.
         """
         wanted = {
             record.network: record for record in records if record.addresses and record.container.reference
@@ -175,7 +180,11 @@ class AttachmentReconciler:
     def register_names(
         self, record: Attachment, network: Network, hostname: str | None, addresses: Iterable[IPv4Interface]
     ) -> None:
-        """Register the chosen name, or default names at addresses without one. Raises UserError."""
+        """Register a container's DNS names at these addresses. Raises UserError.
+
+        With a ``hostname``, only that name is registered. Otherwise, the record's default names are
+        registered at each address that has no name yet.
+        """
         ident, zone = record.container.id, self.networks.zone(network)
         ips = [address.ip for address in addresses]
         if record.without_dns:
@@ -191,7 +200,7 @@ class AttachmentReconciler:
             self.names.add_derived(ident, name + zone, [ip for ip in ips if ip not in named])
 
     def register_aliases(self, record: Attachment) -> None:
-        """Give a container that runs again the names from before, at the addresses that it still has."""
+        """Give a restarted container its previous DNS names, at the addresses that it still has."""
         for name, address in record.aliases:
             if address in (address.ip for address in record.addresses):
                 self.names.add_derived(record.container.id, name, [address])
@@ -200,8 +209,8 @@ class AttachmentReconciler:
     async def rollback_on_error(self, container_id: str) -> AsyncIterator[None]:
         """After an error, restore the container's previous records and reconcile it again.
 
-        The block must save a new address before it gives it to the kernel: until then, the disk may list
-        another holder.
+        The ``with`` block must save a new address before it gives the address to the kernel: until then, the
+        state file may list another holder for it.
         """
         records = self.attachments.of(container_id)
         held, names = self.addresses.held_by(container_id), self.names.records_of(container_id)
@@ -234,7 +243,7 @@ class AttachmentReconciler:
         await self.reconcile(container_id, records)
         self.attachments.restore(container_id, records)
         if network.isolated and self.attachments.get(container_id, network) is None:
-            held = self.addresses.held_by(container_id)  # includes the reserve addresses behind those there
+            held = self.addresses.held_by(container_id)  # includes their stand-ins in the reserve
             leaving = [*leaving, *self.networks.addresses.held_for(network, held)]
         self.release_addresses(container_id, leaving)
         if not self.attachments.of(container_id):
@@ -249,7 +258,7 @@ class AttachmentReconciler:
             self._exit_checks.spawn(self._check_exit(change.after.container.id))
 
     async def _check_exit(self, container_id: str) -> None:
-        """Find out whether a container without its interface still runs."""
+        """Handle a container that has lost its interface: clean up if it has exited, or else repair it."""
         async with self.veths.locks.of(container_id):
             if not self.lacks_interface(container_id):
                 return
@@ -260,7 +269,10 @@ class AttachmentReconciler:
                     listener(container_id)
 
     def lacks_interface(self, container_id: str) -> bool:
-        """Whether a record has no interface. False while the network of one of the endpoints is unknown."""
+        """Whether a running container has a record without an interface.
+
+        False while the network of one of its endpoints is unknown, because that may be the interface.
+        """
         endpoints = self.endpoints.of(container_id)
         connected = {network_key(endpoint.network) for endpoint in endpoints if not endpoint.lacks_interface}
         wanted = {
@@ -269,8 +281,7 @@ class AttachmentReconciler:
         return bool(wanted - connected) and not any(endpoint.lacks_network for endpoint in endpoints)
 
     async def end_if_gone(self, container_id: str) -> bool:
-        """If a container no longer runs, remove all but what its engine needs to start it again. Returns
-        whether it was gone."""
+        """Call ``end_or_pause`` if a container no longer runs. Returns whether it was gone."""
         if not await self.is_gone(container_id):
             return False
         await self.end_or_pause(container_id)
@@ -283,6 +294,7 @@ class AttachmentReconciler:
         return known is None or not await netns_lookup.exists(known)
 
     async def end_or_pause(self, container_id: str) -> None:
+        """Remove everything of an exited container, except what its engine needs to start it again."""
         if any(record.kind.keeps_addresses for record in self.attachments.of(container_id)):
             await self.pause(container_id)
         else:
@@ -300,7 +312,7 @@ class AttachmentReconciler:
         await self.reconcile(container_id, ())
         for record in records:
             further = tuple((name, address) for name, address in names if name not in record.names)
-            aliases = further if names else record.aliases  # a paused container has no names left
+            aliases = further if names else record.aliases  # if it was paused before, it has no names left
             exited = Container(AttachmentId(container_id), "", "")
             self.attachments.put(structs.replace(record, container=exited, aliases=aliases))
         self._forget(container_id)
@@ -331,7 +343,7 @@ class AttachmentReconciler:
                     raise
             self.release_addresses(container_id, had.difference(*(record.addresses for record in records)))
 
-    # -- addresses and names that nobody has any more --------------------------------------------------------
+    # -- releasing addresses and names -----------------------------------------------------------------------
 
     def release_addresses(self, container_id: str, interfaces: Iterable[IPv4Interface]) -> None:
         """Release addresses, except those that could not be removed from the container."""

@@ -3,8 +3,9 @@
 A record is built anew after each change, from the inventory and the endpoints. Runtimes and features then
 complete it. They never write a container's DNS records themselves: those follow from the record.
 
-An attached container's own names are the exception. They come from requests (``attach``, ``dns add``), which
-must register them in one transaction with the addresses, so the record lists what is registered.
+For an attached container's own names, the direction is reversed. They come from requests (``attach``,
+``dns add``), which must register them in one transaction with the addresses. The record then copies the names
+that are registered.
 """
 
 from collections.abc import Callable, Sequence
@@ -29,8 +30,11 @@ Complete = Callable[[ContainerInfo, ContainerRecord], ContainerRecord]
 
 
 class ContainerRecords:
-    """``complete`` lets the features fill in the record of a running Docker or Podman container.
-    ``uses_tulle`` tells whether a container will be on a tulle network when it runs."""
+    """Builds the records, and writes them to the gossip channel. Every change ends in ``refresh``.
+
+    ``complete`` lets the features fill in the record of a running Docker or Podman container. ``uses_tulle``
+    tells whether a container will be on a tulle network when it runs.
+    """
 
     def __init__(
         self,
@@ -51,7 +55,7 @@ class ContainerRecords:
         containers.names.listeners.append(self._names_changed)
 
     def start(self) -> None:
-        """All endpoints of the previous daemon are known."""
+        """Build all records. Call this when all endpoints of the previous daemon are known."""
         self._is_started = True
         recorded = {record.id for record in self._channel.of_host(self._me, with_created=True)}
         recorded.update(container.id for container in self._inventory if container.labels.project)
@@ -76,7 +80,7 @@ class ContainerRecords:
             if old is None or old.runtime not in self._inventory.unlisted:
                 self._store(container_id, self._without_runtime(container_id))
             return
-        if container.namespace:  # it may have been connected before Podman described it
+        if container.namespace:  # before Podman described it, it may have got a record under its namespace
             self._store(container.namespace, None)
         record = self._describe(container, old)
         if record.endpoints and container.state is RunState.UNKNOWN:
@@ -86,7 +90,7 @@ class ContainerRecords:
             self._store(container_id, record)
             veths = (endpoint.veth for endpoint in self._inventory.endpoints_of(container))
             write_names(self._runner, record, next(veths, ""))
-        elif old is None or old.state is State.CREATED:
+        elif old is None or old.state is State.CREATED:  # it has never run on a tulle network
             created = structs.replace(record, state=State.CREATED, not_ready=None, endpoints=())
             self._store(container_id, created if record.project and self._uses_tulle(container) else None)
         else:
@@ -94,15 +98,18 @@ class ContainerRecords:
             self._store(container_id, None if was_disconnected else _stopped(container, record, old))
 
     def _was_disconnected(self, container: ContainerInfo, old: ContainerRecord) -> bool:
-        """Whether a container without endpoints keeps running. An exiting container loses its endpoints too
-        before its runtime reports the exit, but still has its attachments or addresses then."""
+        """Whether a container has lost its endpoints because it was disconnected, not because it exits.
+
+        An exiting container loses its endpoints before its runtime reports the exit, so it also seems to run.
+        But it still has its attachments, or its addresses in the runtime.
+        """
         if not container.runs or container.namespace or self._containers.attachments.of(container.id):
             return False
         last = {address for endpoint in old.endpoints for address in endpoint.addresses}
         return last.isdisjoint(interface.address for interface in container.interfaces)
 
     def _store(self, container_id: str, record: ContainerRecord | None) -> None:
-        """None removes the record."""
+        """Write a record to the gossip channel; None removes it. A rejected record is reported."""
         work, generation = ("record", container_id), self._channel.generation
         try:
             if record is None:
@@ -110,7 +117,7 @@ class ContainerRecords:
             else:
                 self._channel.put(record)
         except UserError as error:
-            self._channel.remove(container_id)  # the outdated record could keep it ready
+            self._channel.remove(container_id)  # the outdated record might show the container as ready
             name = record.name if record else container_id
             effect = f"other hosts do not list the container {name}, and it has no published ports or project"
             failures.report(work, Code.LIMIT_REACHED, effect, error)
@@ -125,6 +132,7 @@ class ContainerRecords:
         return container.id if container is not None else endpoint.container.id
 
     def _describe(self, container: ContainerInfo, old: ContainerRecord | None) -> ContainerRecord:
+        """A new record from the inventory, the endpoints and the runtimes, but without features' fields."""
         labels = container.labels
         withheld = old.endpoints if old is not None and old.is_second_copy else ()
         endpoints = self._inventory.endpoints_of(container)
@@ -160,9 +168,10 @@ class ContainerRecords:
         )
 
     def _endpoint(self, endpoint: Endpoint, withheld: Sequence[EndpointRecord] = ()) -> list[EndpointRecord]:
-        """One record, or several if its addresses have different names.
+        """The record of an endpoint, or several records if its addresses have different names.
 
-        ``withheld``: the endpoints of a second copy, whose names are not registered.
+        ``withheld``: the previous endpoint records of a *second copy*, a container whose data is on another
+        host. Its names are not registered in DNS, so they are taken from there.
         """
         containers = self._containers
         holder = containers.name_holder(endpoint)
@@ -205,8 +214,11 @@ class ContainerRecords:
                 self.refresh(container.id if container is not None else holder)
 
     def _forget_removed(self) -> float | None:
-        """Remove the records of containers that were removed while no daemon ran, once their runtime has
-        listed the others."""
+        """Remove the records of containers that were removed while no daemon ran.
+
+        That is known only once their runtime has listed its containers. Until then, returns the seconds until
+        a retry.
+        """
         missing = [
             record
             for record in self._channel.of_host(self._me, with_created=True)
@@ -218,8 +230,11 @@ class ContainerRecords:
 
 
 def _decides_traffic(record: ContainerRecord) -> bool:
-    """Whether a record must reach the disk with the container's names. After a crash, this host would
-    otherwise withdraw the record until the runtime responds. Only the record has a second copy's names."""
+    """Whether a record must be written to disk immediately, together with the container's DNS names.
+
+    Otherwise, after a crash, this host would withdraw the record until the runtime responds. That matters for
+    projects and published ports, and for a second copy, whose names exist only in its record.
+    """
     has_ports = any(endpoint.ports for endpoint in record.endpoints)
     return record.runs and (bool(record.project) or has_ports or record.is_second_copy)
 

@@ -1,6 +1,7 @@
 """Changes the MAC addresses of running containers whose isolated network has got another number.
 
-A network gets another number if it turns out to share its number with another network.
+The network number is part of each container's MAC address. A network gets another number if it turns out to
+share its number with another network.
 """
 
 import errno
@@ -35,7 +36,7 @@ async def _renumber(containers: AttachmentReconciler, endpoint: Endpoint) -> Non
     if mac is None:
         return
     try:
-        # Its host-side veth accepts only the new MAC address now.
+        # From here on, its host-side veth accepts only the new MAC address.
         containers.networks.guard.protect(replace(endpoint, mac=mac))
         containers.networks.forget_macs(endpoint.mac, mac)
         await containers.veths.change_mac(endpoint, mac)

@@ -1,7 +1,8 @@
-"""Reconnects attached containers that Docker starts again. They keep their stored record while they are
-stopped, and get their previous addresses back if possible.
+"""Reconnects attached containers that Docker starts again.
 
-The caller holds the container's lock.
+These containers were connected by ``tulle container attach`` or the API proxy, not by Docker's network
+driver. They keep their stored record (``Attachment``) while they are stopped, and get their previous
+addresses back if possible. The caller holds the container's lock.
 """
 
 import logging
@@ -45,8 +46,9 @@ async def resume(containers: AttachmentReconciler, container: Container, name: s
 
 
 async def _reallocate(containers: AttachmentReconciler, record: Attachment) -> Attachment:
-    """Allocate a restarted container's previous addresses, and update its record. A taken address is
-    replaced, unless a user chose it.
+    """Allocate a restarted container's previous addresses, and update its record and its DNS names.
+
+    An address that is taken by now is replaced. If a user chose that address, this raises UserError instead.
     """
     ident, found = record.container.id, []
     for address in record.addresses:
@@ -65,7 +67,7 @@ async def _reallocate(containers: AttachmentReconciler, record: Attachment) -> A
 
 
 def _follow_name(containers: AttachmentReconciler, record: Attachment, name: str) -> None:
-    """Rename the default DNS name of a running container after its name in the engine."""
+    """Change the default DNS name of a running container to ``name``, its current name in the engine."""
     ident, renamed = record.container.id, structs.replace(record, names=(name,))
     if record.names and record.names != renamed.names:
         containers.names.rename(ident, record.names[0], name)
@@ -75,7 +77,7 @@ def _follow_name(containers: AttachmentReconciler, record: Attachment, name: str
 
 
 async def free(containers: AttachmentReconciler, container_id: str, *addresses: IPv4Interface) -> None:
-    """Release these addresses of a container that has exited; without any, all that no user chose."""
+    """Release these addresses of an exited container; by default, all addresses that no user chose."""
     chosen = {address for record in containers.attachments.of(container_id) for address in record.chosen}
     unchosen = (address for address in containers.addresses.held_by(container_id) if address not in chosen)
     containers.release_addresses(container_id, addresses or [*unchosen])

@@ -10,9 +10,12 @@ from tulle.networks.network import Network
 def refuse_overlap(
     subnet: IPv4Network, network: Network, connected: Mapping[IPv4Network, Network], command: str = ""
 ) -> None:
-    """With two routes to one address, the container would reach containers of the wrong network.
+    """Raise UserError if the ``subnet`` of ``network`` overlaps a network that the container is on.
 
-    ``command`` disconnects a container in its engine.
+    With two routes to one address, the container would reach containers of the wrong network.
+
+    ``connected``: the container's networks, by subnet. ``command``: how the user disconnects a container in
+    its engine, for the message.
     """
     for used, other in connected.items():
         if not used.overlaps(subnet):

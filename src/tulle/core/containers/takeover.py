@@ -1,6 +1,7 @@
 """Takes over the containers that a previous daemon connected, even if its state is lost or outdated.
 
-The endpoints are found in the kernel and compared with the records. Addresses in use are claimed again.
+The endpoints are found in the kernel, and compared with the stored records (``Attachment``). Addresses in use
+are claimed again.
 
 Endpoints of Docker's network driver (``moves_interface``) have no record. After a loss of state, an endpoint
 ``lacks_network`` until gossip brings the isolated network whose number is in its MAC address.
@@ -33,8 +34,9 @@ async def remove_exited(containers: AttachmentReconciler, survivors: Sequence[En
     without_veth = {record.container.id for record in containers.attachments if record.container.reference}
     without_veth.difference_update(endpoint.container.id for endpoint in survivors)
     gone = [container_id for container_id in without_veth if await containers.is_gone(container_id)]
-    # All these names must be removed before the node gossips. The first removal already lets it dial, so this
-    # loop must not yield to the event loop; for a container without endpoints, ``end_or_pause`` never does.
+    # All these names must be removed before the node gossips. The first removal already pumps the node, which
+    # then dials its peers. So this loop must not yield to the event loop. It does not, because
+    # ``end_or_pause`` never yields for a container without endpoints.
     for container_id in gone:
         await containers.end_or_pause(container_id)
     # Containers of Docker's network driver have no record: they have exited if no veth has their addresses.
@@ -52,9 +54,10 @@ async def take_over(
 ) -> None:
     """Take over the containers that a previous daemon connected.
 
-    ``names_lost``: the saved names could not be read, so containers that use our DNS server get their default
-    names again. ``names_were_off``: the previous daemon ran without DNS, so all containers without a name get
-    their default name. ``applied`` tells which settings the previous daemon has applied in the containers.
+    - ``applied``: which settings the previous daemon has applied in the containers.
+    - ``names_lost``: the saved DNS names could not be read. Containers that use our DNS server get their
+      default names again.
+    - ``names_were_off``: the previous daemon ran without DNS. Containers without a name get their default.
     """
     await containers.veths.start(containers.networks.network_behind, applied)
     for endpoint in containers.endpoints:
@@ -75,7 +78,7 @@ async def take_over(
 
 
 async def compare_again(containers: AttachmentReconciler) -> None:
-    """Compare what can change unnoticed, because notifications of the kernel can be lost."""
+    """The periodic check for changes that went unnoticed, because the kernel's notifications can be lost."""
     containers.veths.check()
     await containers.veths.check_ipv6()
     await compare_addresses(containers)
@@ -85,9 +88,10 @@ async def compare_again(containers: AttachmentReconciler) -> None:
 def _update_record(
     containers: AttachmentReconciler, endpoint: Endpoint, names_lost: bool, names_were_off: bool
 ) -> None:
-    """Correct the record of an endpoint. A lost state leaves none, and a crash an outdated one.
+    """Correct the record of an endpoint, which is missing after a lost state, or outdated after a crash.
 
-    The record gets the allocated addresses on the interface (``ours``), and keeps its other allocated ones.
+    The record gets the addresses on the interface that IPAM holds for the container (``ours``); if IPAM holds
+    none of them, it gets them all. Of the record's other addresses, it keeps those that IPAM still holds.
     """
     ident = endpoint.container.id
     containers.files.update(ident)
@@ -121,7 +125,8 @@ async def compare_addresses(containers: AttachmentReconciler) -> None:
     for container_id, endpoints in connected.items():
         if container_id and not containers.veths.locks.taken(container_id):
             _adopt(containers, container_id, endpoints)
-    # Only a holder whose id specifies a network namespace can be checked here. A taken lock means a request.
+    # Only a holder whose id specifies a network namespace can be checked here. If its lock is taken, a
+    # request is just connecting or changing it.
     for container_id in {*containers.addresses.held(), *containers.names.holders()} - connected.keys():
         if netns_lookup.is_reference(container_id) and not containers.veths.locks.taken(container_id):
             async with containers.veths.locks.of(container_id):

@@ -1,7 +1,7 @@
 """The only module that writes the DNS records of containers.
 
-Most follow from a container's record (``write_names``). Requests add and remove single names: those that an
-attached container is connected with, and those from ``tulle dns add``.
+Most DNS records follow from a container record (``write_names``). Requests add and remove single names
+(``add_name``, ``remove_names``): the names from ``tulle container attach`` and from ``tulle dns add``.
 
 Callers use plain names. While a container is not ready, ``web`` is stored and gossiped as ``_unhealthy.web``.
 """
@@ -30,10 +30,11 @@ _EFFECTS = {
 
 
 def write_names(runner: NodeRunner, container: ContainerRecord, veth: str) -> None:
-    """Add the missing DNS records, and then remove the others, so an unchanged name resolves throughout.
+    """Make a container's DNS records match its container record.
 
-    This touches only the addresses that the record has, and does not wait for the disk, which may be full.
-    Invalid names are reported while ``veth`` exists.
+    Missing DNS records are added before outdated ones are removed, so an unchanged name resolves throughout.
+    This touches only the addresses in the container record, and does not wait for the disk, which may be
+    full. ``status`` reports invalid names for as long as the host-side ``veth`` exists.
     """
     if (nameserver := runner.node.names) is None:
         return
@@ -78,7 +79,7 @@ def add_name(nameserver: Nameserver, record: DnsRecord, is_ready: bool) -> bool:
 def remove_names(
     nameserver: Nameserver, holder: str | None, hostname: str | None, address: IPv4Address | None
 ) -> int:
-    """Remove the matching names, ready or not, and return their number. None matches all."""
+    """Remove the matching names, ready or not, and return their number. An argument of None matches all."""
     removed = 0
     if hostname is not None:
         marked = when_not_ready(of_container(hostname, nameserver.domain))

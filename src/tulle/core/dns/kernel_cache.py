@@ -3,9 +3,10 @@
 The daemon remembers each address query that a container has sent, and stores the answer in the kernel. So the
 container resolves that name faster from then on, and even while the daemon restarts.
 
-A change of a record or view *invalidates* the answers that may depend on it (``names.visible.Basis``): they
-are deleted within the call that makes the change, and so before the daemon confirms it to anybody. A moment
-later they are *renewed*: computed and stored again. Queries in between reach the daemon.
+When a DNS record changes, or a container's view (the names that it may resolve), the answers that may depend
+on it are *invalidated* (``names.visible.Basis``). They are deleted within the call that makes the change, and
+so before the daemon confirms the change. A moment later they are *renewed*: computed and stored again.
+Queries in between reach the daemon.
 """
 
 import asyncio
@@ -29,20 +30,24 @@ from tulle.networks.endpoints import Change
 log = logging.getLogger(__name__)
 
 HEARTBEAT_INTERVAL = 5.0
-"""Seconds; a quarter of ``ANSWER_LIFETIME`` in ``dns_cache.h``."""
+"""Seconds between two heartbeats. The kernel stops using its answers ``ANSWER_LIFETIME`` (``dns_cache.h``)
+after the last heartbeat, and this is a quarter of that."""
 RENEWAL_DELAY = 0.05
 """Seconds for which a renewal waits for further changes. A crash meanwhile leaves those answers out."""
 RETRY_DELAY = 1.0
 """Seconds until another renewal, if a new daemon cannot answer a question yet."""
 IDLE_SECONDS, EVICTION_PAUSE = 60, 10.0
-"""A full cache evicts the answers that were unused for so long. That reads the whole map, hence the pause."""
+"""A full cache evicts the answers that were unused for ``IDLE_SECONDS``. An eviction reads the whole map,
+so at least ``EVICTION_PAUSE`` seconds lie between two."""
 _RENEWALS_PER_TURN = 50
-"""So many take about 2 ms. Then the event loop does other work."""
+"""The renewals before yielding to the event loop. They take about 2 ms."""
 
 
 class KernelCache:
-    """``maps`` returns the current maps, which change if the VXLAN device is recreated. ``locate`` finds the
-    endpoint with a source address. The caller runs the checks ``renewal`` and ``heartbeat`` after ``start``.
+    """Maintains the cached answers. After ``start``, run the checks ``renewal`` and ``heartbeat``.
+
+    ``maps`` returns the current eBPF maps, which change if the VXLAN device is recreated. ``locate`` finds
+    the endpoint with a source address.
     """
 
     def __init__(
@@ -51,10 +56,11 @@ class KernelCache:
         self._maps, self._answers, self._names, self._locate = maps, answers, names, locate
         self._known: dict[CacheKey, Basis] = {}
         """All remembered questions, even those whose names have no address at the moment."""
+        # Indexes of ``_known``: by the DNS labels that an answer depends on, and by the client's address.
         self._by_label = defaultdict[bytes, set[CacheKey]](set)
         self._by_client = defaultdict[bytes, set[CacheKey]](set)
-        self._stored: set[CacheKey] = set()  # those in the kernel
-        self._outdated: set[CacheKey] = set()  # those that wait for their renewal
+        self._stored: set[CacheKey] = set()  # the questions whose answer is in the kernel
+        self._outdated: set[CacheKey] = set()  # the questions that wait for their renewal
         self._evicted_at = -math.inf
         self.renewal = Check("the kernel's DNS cache", self._renew_outdated, debounce=RENEWAL_DELAY)
         self.heartbeat = Check(
@@ -62,8 +68,11 @@ class KernelCache:
         )
 
     def start(self) -> None:
-        """Replace the previous daemon's answers. Call it when the views are known, and before features start:
-        they confirm changes to other hosts."""
+        """Replace the previous daemon's answers, and start following changes.
+
+        Call this when the views are known. It must precede the start of features, because they confirm
+        changes to other hosts, and no outdated answer may remain by then.
+        """
         self._names.directory.watchers.append(self)
         self._answers.view_listeners.append(self._view_changed)
         self._stored.update(self._maps().idle_seconds())
@@ -72,7 +81,7 @@ class KernelCache:
         self._maps().send_heartbeat()
 
     def stop(self) -> None:
-        """Leave complete answers to the next daemon. Later changes still invalidate them."""
+        """Renew the outdated answers, so they work during a restart. Later changes still invalidate them."""
         if self not in self._names.directory.watchers:  # not started
             return
         for key in list(self._outdated):
@@ -80,7 +89,7 @@ class KernelCache:
         self._maps().send_heartbeat()
 
     def remember(self, client: IPv4Address, query: bytes) -> None:
-        """The daemon has answered this query without an error."""
+        """Cache the answer to a query that the daemon has just answered without an error."""
         question, endpoint = parse_usual(query), self._locate(client)
         if question is None or question.rtype not in (A, AAAA) or endpoint is None:
             return
@@ -88,7 +97,7 @@ class KernelCache:
         if key in self._outdated or (key not in self._known and self._make_room()):
             self._renew(key)
 
-    # -- invalidation
+    # -- invalidation; the first three methods implement ``names.directory.Watcher``
 
     def records_changed(self, address: int, names: Iterable[bytes]) -> None:
         labels = {label for name in names for label in leading_labels(name)} if self._known else ()
@@ -110,7 +119,10 @@ class KernelCache:
         self._invalidate(self._known if client is None else self._by_client.get(client, ()))
 
     def endpoint_changed(self, change: Change) -> None:
-        """No answer outlives its veth, or its client's address. The renewal forgets such questions."""
+        """Invalidate the answers of a client whose veth or addresses have changed.
+
+        The renewal then forgets the questions whose client is gone.
+        """
         before, after = change.before, change.after
         if before is None or (after and (after.index, after.addresses) == (before.index, before.addresses)):
             return

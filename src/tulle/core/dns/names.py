@@ -1,6 +1,7 @@
 """Serves the requests that add, remove and look up DNS names on this host.
 
-They concern attached containers, ``tulle dns add`` and the exposed host. ``container_names`` writes them.
+These are the names of attached containers and of the exposed host, and the names from ``tulle dns add``. The
+module ``container_names`` writes the DNS records. The parameter ``container`` is a holder's ident.
 """
 
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
@@ -40,9 +41,10 @@ def names_were_off(records: Iterable[tuple[str, str, bytes]]) -> bool:
 
 
 def learn_from_others(node: Node, others_named: bool) -> None:
-    """Keep other hosts' DNS names on disk. Unless this host has always been alone, let queries await them.
+    """Prepare a starting daemon for the DNS names of other hosts.
 
-    ``others_named``: whether this launch specifies other hosts.
+    From now on, these names are saved on disk. Queries also wait until gossip has brought them, unless this
+    host has always been alone. ``others_named``: whether this start has targets to connect to.
     """
     if node.names is None:
         return
@@ -53,7 +55,7 @@ def learn_from_others(node: Node, others_named: bool) -> None:
 
 
 def start_sync_timeout(runner: NodeRunner) -> None:
-    """The daemon is dialling the other hosts, and begins to answer queries."""
+    """Start the time limit for which queries wait for other hosts' names. Call it when dialling begins."""
     if runner.node.names is not None and runner.node.names.learning is not None:
         runner.node.names.learning.extend_sync(now())
         runner.pump()
@@ -97,7 +99,10 @@ class Names:
             raise
 
     def put(self, container: str, hostname: str, addresses: Sequence[IPv4Address]) -> list[IPv4Address]:
-        """Add a name, without waiting for the disk. Returns the new addresses. Raises UserError."""
+        """Like ``add``, without waiting for the disk. Returns the addresses at which the name is new.
+
+        Raises UserError.
+        """
         nameserver = self.nameserver
         new = [
             address
@@ -132,8 +137,11 @@ class Names:
         return removed
 
     def lookup(self, name: str) -> list[IPv4Address]:
-        """The addresses of a name on any network, for `tulle dns lookup`. Unless they are registered names,
-        ``tasks.web`` includes containers that are not ready, and ``nearest.web`` prefers this host's."""
+        """The addresses of a name on any network, for `tulle dns lookup`.
+
+        Two prefixes are special, unless the whole name is registered. ``tasks.web`` also includes the
+        containers of ``web`` that are not ready, and ``nearest.web`` prefers this host's containers.
+        """
         found = self._best_addresses(name)
         prefix, _, service = name.partition(".")
         if not found and service and prefix.lower() == "tasks":
@@ -145,6 +153,7 @@ class Names:
         return list(prefer_host(found, records, self.nameserver.peer))
 
     def _best_addresses(self, name: str) -> list[IPv4Address]:
+        """The addresses of a name's ready containers; if there are none, of those that are not ready."""
         return list(next(filter(None, self._ready_then_unready(name)), ()))
 
     def _ready_then_unready(self, name: str) -> Iterator[Sequence[IPv4Address]]:
@@ -152,10 +161,10 @@ class Names:
         yield self.nameserver.lookup(when_not_ready(of_container(name, self.domain)))
 
     def last_holder(self, address: IPv4Address, zone: str = "") -> tuple[str, str] | None:
-        """The container that has an address or had it last, as text, with its host; None if unknown.
+        """For messages: the container that has an address or had it last, and its host; None if unknown.
 
-        A stopped container keeps an address that a user chose. Its names are still known for a while.
-        ``zone``: the suffix of the names on an isolated network, which is left out.
+        This also finds a stopped container, which keeps an address that a user chose, because its names are
+        still known for a while. ``zone``: the suffix of the names on an isolated network, which is left out.
         """
         nameserver = self._runner.node.names
         last = nameserver.latest_at(address) if nameserver is not None else None
@@ -229,7 +238,7 @@ class Names:
         return names.containers() if names is not None else ()
 
     def records_of(self, container: str) -> list[tuple[str, IPv4Address]]:
-        """Each plain name of a container, at each of its addresses."""
+        """Each name of a container with each of its addresses. Names lack the prefix for "not ready"."""
         names = self._runner.node.names
         records = names.records_of(container) if names is not None else []
         return list(dict.fromkeys((when_ready(name), at) for name, at in records))

@@ -1,7 +1,9 @@
-"""Tells the kernel which DNS queries of containers need the daemon, by the suffix of the queried name. The
-others pass through to the container's own server.
+"""Lets containers' DNS queries for external names skip the daemon.
 
-A suffix is added before the first query could be answered with it. Unused suffixes are harmless, and are
+tulle redirects the queries of containers to its own server. This module gives the kernel the suffixes of all
+names that the daemon may answer. Queries for other names *pass through* to the container's own DNS server.
+
+A suffix is added before a name with that suffix can be answered. Unused suffixes are harmless, and are
 removed later.
 
 The rules are in each container's chain ``passthrough``. A query passes only if all of these hold:
@@ -27,11 +29,15 @@ from tulle.names.visible import View
 from tulle.networks.endpoints import Endpoint
 
 CLEANUP_DELAY = 60.0
-"""Seconds after a change. By then, a new daemon knows the names, links and search domains that are in use."""
+"""Seconds between a change and the removal of unused suffixes. By then, a new daemon knows the names, links
+and search domains that are in use."""
 
 
 class Passthrough:
-    """Create it before ``views`` and ``redirects`` start. ``redirects`` writes the containers' rules."""
+    """Keeps the suffixes in ``suffix_filter`` up to date. ``redirects`` writes the containers' rules.
+
+    Create this before ``views`` and ``redirects`` start.
+    """
 
     def __init__(
         self, suffix_filter: SuffixFilter, names: Nameserver, views: DnsViews, redirects: Redirects

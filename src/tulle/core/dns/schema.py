@@ -8,9 +8,10 @@ import msgspec
 class NameRequest(msgspec.Struct, frozen=True):
     """DNS records to add or to remove.
 
-    ``container`` is an id returned by ``Daemon.identify``; EXTERNAL: addresses that belong to no
-    container. To add, ``hostname`` None is the container's own name, and without ``addresses`` all its
-    addresses get the name. To remove, missing values match everything, and at least one value is given.
+    ``container`` is an id returned by ``Daemon.identify``, or ``EXTERNAL`` for addresses without a container.
+
+    - When adding, ``hostname`` defaults to the container's own name, and ``addresses`` to all its addresses.
+    - When removing, a missing value matches everything. At least one value is given.
     """
 
     container: str | None

@@ -73,7 +73,10 @@ async def remove_lost_hosts(node: Node, addresses: Addresses, seconds: float, fo
 
 
 async def _may_be_running(node: Node, peer: PeerName) -> str:
-    """Why its containers may still run, or "". The mesh may not be dialling the host, so it is probed."""
+    """Why an unreachable host's containers may still run; "" if nothing indicates that.
+
+    This probes the host itself, because the mesh may not be dialling it.
+    """
     hosts = node.hosts
     if node.mesh.connector.table.host_responds(peer) or peer in node.without_daemon(now().mono):
         return "its machine still responds"
@@ -86,7 +89,7 @@ async def _may_be_running(node: Node, peer: PeerName) -> str:
 
 
 def _unreachable_for(node: Node) -> dict[PeerName, float]:
-    """The seconds for which each owner of addresses, and each member, has been unreachable at least."""
+    """For each unreachable member or owner of addresses, the minimum seconds since it was reached."""
     members = node.members.view.keys if node.members is not None else {}
     since = {peer: at for peer, at in node.datapath.missed_time.last_reached().items() if peer in members}
     if node.ipam is not None:

@@ -1,8 +1,8 @@
-"""Marks in the bridge's interface alias that other hosts have a part of the address range.
+"""Puts a mark into the bridge's interface alias if this host shares its address range with other hosts.
 
-A host that has lost its state would otherwise bootstrap IPAM a second time. The others would refuse it, and
-addresses would be used twice. The mark outlives the state file, because the bridge exists until a reboot or
-``tulle cluster leave``.
+A host that has lost its state would otherwise bootstrap IPAM a second time. The other hosts would refuse its
+ring, and addresses would be used twice. The mark outlives the state file, because the bridge exists until a
+reboot or ``tulle cluster leave``.
 """
 
 from collections.abc import Sequence
@@ -24,13 +24,11 @@ from tulle.problems import Code, Problem
 CHECK_INTERVAL, REPAIR_INTERVAL = 2.0, 60.0
 """Seconds between two checks before and after the bridge has its mark."""
 ALONE = Consensus(1)
-"""With this option, the user says that there is no other host to ask."""
+"""With ``--ipalloc-init consensus=1``, the user says that there is no other host to ask."""
 
 
 async def is_lost(options: LaunchOptions, records: Sequence[Record]) -> bool:
-    """Whether this host was in a cluster with other hosts, but no longer knows which host owns which
-    addresses.
-    """
+    """Whether this host has shared its range with other hosts, but has lost the IPAM ring."""
     if options.ipalloc_range is None or options.ipalloc_init == ALONE:
         return False
     known = any(record.kind == RING for record in records)
@@ -68,7 +66,10 @@ class SharedRange:
         return CHECK_INTERVAL if self._marked is None else REPAIR_INTERVAL
 
     def problems(self) -> list[Problem]:
-        """What to do while no other host has sent the IPAM ring. An ephemeral host only needs its lease."""
+        """A problem while this host has lost the IPAM ring, and no other host has sent it.
+
+        An ephemeral host has no such problem, because it only needs its lease.
+        """
         ipam = self._runner.node.ipam
         if not self.lost or ipam is None or ipam.ring.owners or ipam.config.is_ephemeral:
             return []
@@ -83,13 +84,15 @@ class SharedRange:
 
 
 def bridge_mark(whole: IPv4Network) -> str:
-    """The mark contains the range, so that IPAM can bootstrap again after all hosts have changed it.
+    """The mark for the address range ``whole``.
 
-    It must not begin like the alias of a host-side veth (``host.containers.alias``).
+    It contains the range, so that IPAM can bootstrap again after all hosts have changed to another range. It
+    must not begin like the alias of a host-side veth (``host.containers.alias``).
     """
     return f"tulle-bridge shares {whole} with other hosts"
 
 
 def _is_shared(node: Node, ipam: Allocator) -> bool:
+    """Whether there is a ring, and another host owns a part of it or is reachable."""
     owners = ipam.ring.owners
     return bool(owners) and bool(owners - {node.mesh.self_name} or node.hosts.others())

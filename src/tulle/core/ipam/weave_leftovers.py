@@ -19,20 +19,21 @@ MAX_SHOWN = 3
 
 
 class WeaveLeftovers:
-    """``bridge`` is tulle's."""
+    """Finds these containers by their veths, and claims their addresses. ``bridge`` is tulle's bridge."""
 
     def __init__(self, addresses: Addresses, bridge: str) -> None:
         self._addresses = addresses
         self._bridge = bridge
         self._veths: list[WeaveVeth] = []
         self._tasks = Tasks()
-        self._claims: dict[str, list[asyncio.Task[None]]] = {}
+        self._claims: dict[str, list[asyncio.Task[None]]] = {}  # by holder; a claim can wait indefinitely
 
     async def update(self) -> None:
         """Find these containers again, claim new addresses, and release the addresses of removed ones.
 
         A released address may lie in a range of the Weave Net peer that ran on this host, which never
-        responds to a claim. It is noted as ``inherited``, so that a container here can claim it anyway.
+        responds to a claim. So the address is noted as ``inherited``, which lets a container here claim it
+        anyway.
         """
         before, self._veths = self._veths, await list_weave_veths()
         if self._addresses.default_subnet is None:

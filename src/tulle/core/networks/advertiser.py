@@ -1,8 +1,11 @@
 """Gossips what other hosts must know about this host's use of isolated networks: its containers' addresses,
 its routes and its Compose projects' names. See ``networks.host_advertisements``.
 
-The advertisement is a set of *facts*, grouped by their source, such as one veth, so that each source replaces
-only its own. An address's ``ident`` may end with the separator ``ON`` and the id of an isolated network.
+The advertisement is a set of *facts*. They are grouped by their source, such as one veth, so that each source
+replaces only its own facts.
+
+Docker's IPAM driver holds an address that a user or Docker chose on an isolated network under the ident
+``HOLDER@NETWORK-ID`` (the separator is ``ON``). So it can be advertised even while its container is stopped.
 """
 
 from collections.abc import Iterable, Iterator
@@ -25,7 +28,7 @@ from tulle.networks.network import Network
 
 
 class Advertiser:
-    """Without address allocation, there is nothing to advertise."""
+    """Turns changes of endpoints, addresses and routes into facts. Without IPAM, it advertises nothing."""
 
     def __init__(self, runner: NodeRunner, addresses: Addresses, on_networks: NetworkAddresses) -> None:
         """``on_networks``: the addresses on isolated networks."""
@@ -58,7 +61,7 @@ class Advertiser:
             self._advertise(ident, None, self._chosen(network, held) if network is not None else ())
 
     def routes_changed(self, routes: Iterable[IPv4Network]) -> None:
-        """This host has routes to other private subnets than before."""
+        """Advertise the private subnets to which this host has routes."""
         self._advertise("routes", None, map(has_route, routes))
 
     def project_changed(self, container_id: str, facts: Iterable[Fact]) -> None:

@@ -2,8 +2,8 @@
 
 The allowed addresses of each host-side veth are written before the veth is up.
 
-A container on the shared network is also kept from the *owned* addresses, which other containers have on any
-host. They come in blocks, each a bitmap of 256 addresses, keyed by the first address.
+A container on the shared network must also not use the *owned* addresses, which other containers have on any
+host. The kernel gets these in blocks: each is a bitmap of 256 addresses, keyed by its first address.
 """
 
 import asyncio
@@ -30,7 +30,8 @@ class AntiSpoofing:
     def protect(self, endpoint: Endpoint) -> None:
         """Let a container use only its own MAC and IP addresses, before its veth is up. Raises OSError.
 
-        On the shared network, errors are only reported.
+        On the shared network, errors are only reported. An isolated network needs eBPF, or this raises
+        UserError.
         """
         path, network = self._path(), endpoint.network
         if isinstance(path, KernelPath):
@@ -51,7 +52,7 @@ class AntiSpoofing:
     def changed(self, change: Change) -> None:
         """Let a container with several interfaces on the shared network use all its addresses on each.
 
-        That is needed because it sends replies from any address through the interface of its first route.
+        Such a container sends the replies from all its addresses through the interface of its first route.
         """
         path = self._path()
         if not isinstance(path, KernelPath):
@@ -81,7 +82,7 @@ class AntiSpoofing:
         """Remove host-side veths that no longer exist from the kernel's checks."""
         path = self._path()
         if isinstance(path, KernelPath):
-            guarded = path.container_maps.guard.ifindexes()  # first, because veths may be added meanwhile
+            guarded = path.container_maps.guard.ifindexes()  # first, or a new veth could look gone
             existing = await asyncio.to_thread(socket.if_nameindex)
             gone = guarded.difference(index for index, _ in existing)
             path.container_maps.guard.forget(gone)

@@ -3,7 +3,8 @@
 Docker chooses a subnet without knowing of other hosts. The holder of the lock knows all networks, and no
 other engine adds one meanwhile, so it can tell whether that subnet and the network's name are unique.
 
-A creation never depends on the lock. Without it, tulle chooses the subnet and the addresses.
+A network is created even if the lock is not granted. tulle then chooses its subnet and addresses itself,
+instead of keeping Docker's choice.
 """
 
 import asyncio
@@ -28,12 +29,15 @@ log = logging.getLogger(__name__)
 TIMEOUT = 2.0
 """Seconds for which a creation waits for other hosts."""
 MAX_DEFERRAL = 1.5
-"""Seconds for which a host delays its response. After that, neither host has the lock."""
+"""Seconds for which a host with an earlier request delays its response. Afterwards, neither has the lock."""
 _PAUSE = 0.01
 
 
 class Request(msgspec.Struct, frozen=True, array_like=True, order=True):
-    """The lowest request goes first. ``clock`` is a Lamport clock, ``digest`` covers the host's networks."""
+    """A host's request for the lock. Of two requests, the lower one goes first.
+
+    ``clock`` is a Lamport clock, and ``digest`` a hash of the networks that the host knows.
+    """
 
     clock: Annotated[int, msgspec.Meta(ge=0, le=MAX_CLOCK)]
     host: PeerName
@@ -79,7 +83,8 @@ class CreationLock:
     async def request(self, creation_id: str) -> None:
         """Ask all other hosts concurrently. ``release`` must follow, whatever they respond.
 
-        Even if a host is missing, the others must take turns: one of them may still reach it.
+        If a permanent host is unreachable, this host cannot get the lock. The others are asked anyway,
+        because one of them may still reach that host, and so hold the lock.
         """
         self._clock = min(self._clock + 1, MAX_CLOCK)
         attempt = self._attempts[creation_id] = _Attempt(Request(self._clock, self._hosts.me, self._digest()))
@@ -120,6 +125,7 @@ class CreationLock:
         return response.is_granted and is_current
 
     async def _respond(self, request: Request) -> Response:
+        """Grant another host's request once this host's earlier attempts have released the lock."""
         self._clock = max(self._clock, request.clock)
         earlier = [own for own in self._attempts.values() if own.is_granted or own.request < request]
         with suppress(TimeoutError):

@@ -1,10 +1,11 @@
 """Prevents subnet conflicts between hosts.
 
-The other hosts learn which private subnets this host has routes to. Their subnets are reserved here, so that
-Docker chooses none of them, as long as it has others (``networks.docker_subnets``).
+Docker chooses the subnet of a new network without knowing what other hosts use. So each host advertises the
+private subnets that it has routes to. This module reserves the other hosts' subnets here, so that Docker does
+not choose them as long as it has others (``networks.docker_subnets``).
 
-A subnet is *reserved* by a *marker*, a route to its last address: no host has that address, but Docker avoids
-every subnet that overlaps a route.
+A subnet is *reserved* by a *marker*, a route to its last address. Docker avoids every subnet that overlaps a
+route, and the marker does no harm, because no machine has that address.
 """
 
 import asyncio
@@ -32,12 +33,15 @@ INTERVAL, PAUSE = 30.0, 1.0
 """The maximum and the minimum seconds between two checks of this host's routes."""
 
 _SUBNET_LENGTHS = range(8, 32)
-"""Shorter prefixes are a VPN's halves of the default route."""
+"""The prefix lengths of real subnets. Shorter prefixes are a VPN's halves of the default route."""
 _MAX_SHOWN = 5
 
 
 class HostRoutes:
-    """``reusable``: a live view of the subnets that Docker may choose now, which are not reserved."""
+    """Watches this host's routes, advertises them, and keeps the markers for other hosts' subnets.
+
+    ``reusable``: a live view of the subnets that Docker may choose at the moment. They are not reserved.
+    """
 
     def __init__(
         self,
@@ -59,10 +63,13 @@ class HostRoutes:
         self.problem: str | None = None
         """A warning about a route of this host into the range of the containers."""
         self.is_explained: Callable[[route_conflicts.HostRoute], bool] = lambda route: False
-        """Selects the routes that a feature expects or reports itself."""
+        """Whether a route causes no ``problem``, because a feature expects it or reports it itself."""
 
     def overlaps(self) -> list[Problem]:
-        """The networks whose creator did not know of a subnet of this host, as during a partition."""
+        """A problem for each network that overlaps a subnet of this host.
+
+        That happens if the network's creator did not know of the subnet, for example during a partition.
+        """
         networks = self._node.networks.live.values() if self._node.networks is not None else ()
         problems = (
             Problem(
@@ -88,8 +95,9 @@ class HostRoutes:
             return
         channel = self._node.networks
         taken = to_reserve(channel.subnets, channel.hosts.routes(), self._own_routes) - set(self._reusable)
-        # A subnet that overlaps one of this host's routes gets no marker. But Docker ignores routes through a
-        # router, so for tulle's own networks only the directly attached subnets have that effect.
+        # A subnet that overlaps one of this host's routes normally gets no marker. But Docker ignores routes
+        # through a router. So the subnet of a tulle network gets a marker unless it overlaps a directly
+        # attached subnet.
         network_markers = markers(taken & channel.subnets, (route.network for route in self._attached))
         try:
             reserve(bridge_index(self._bridge), markers(taken, self._own_routes) | network_markers)

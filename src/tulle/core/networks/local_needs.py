@@ -1,6 +1,7 @@
 """Stores and advertises which isolated networks have containers in a runtime of this host, running or not.
 
-The runtime may be unreachable when another host wants to know, so the last result applies until the next.
+Other hosts must not remove a network that this host needs. The runtime may be unreachable at that time, so
+the last known state is stored, and applies until the runtime lists its containers again.
 """
 
 from collections.abc import Callable, Iterable
@@ -13,8 +14,10 @@ _NEEDED, _VACATED = b"needed", b"vacated"
 
 
 class LocalNeeds:
-    """A network is needed while it has containers in the runtime, and then vacated until a user removes it
-    there. ``keep`` saves a record soon.
+    """The state of each network in one runtime. ``keep`` saves a record soon.
+
+    A network is *needed* while it has containers in the runtime. Afterwards it is *vacated*, until a user
+    removes it from the runtime.
     """
 
     def __init__(
@@ -27,7 +30,7 @@ class LocalNeeds:
         self._networks, self._keep = networks, keep
         self._kind = f"{runtime}-network-need"
         self._states = {record.key: record.value for record in records if record.kind == self._kind}
-        """By cluster-wide ID, which outlasts the runtime's copies."""
+        """``_NEEDED`` or ``_VACATED``, by cluster-wide network ID, which outlasts the runtime's copies."""
 
     @property
     def needed(self) -> set[str]:
@@ -37,7 +40,7 @@ class LocalNeeds:
         return network_id in self._states
 
     def add(self, network_id: str) -> None:
-        """A container has joined a network. It may be gone before the runtime lists it."""
+        """Mark a network as needed, for a new container that may be gone before the next ``update``."""
         if self._states.get(network_id) != _NEEDED:
             self._replace({**self._states, network_id: _NEEDED})
 

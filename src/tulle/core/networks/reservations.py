@@ -1,12 +1,16 @@
 """Keeps the addresses that services have had on this host from going to other services.
 
 A client may resolve a name only once, as nginx does, and outlive the service because it runs on another host.
-So each address of a *replica*, a container that is meant to return, stays reserved until its network is
-removed. If a network has no other address, the oldest reservation is reused: first the *superseded* ones,
-whose replica has had another address since.
+If another service got the address, that client would reach the wrong service. So each address of a *replica*,
+a container that is meant to return, stays reserved until its network is removed.
 
-Other hosts learn nothing of reservations. Instead, IPAM does not give them the reserved addresses' stand-ins
-(``networks.address_choice``). This table is in memory; Docker's driver stores the replicas, and refills it.
+If a network has no other address, the oldest reservation is reused. *Superseded* reservations go first: their
+replica has had another address since.
+
+Other hosts learn nothing of reservations. They cannot allocate a reserved address, because this host's IPAM
+keeps its *stand-in*, the address in the cluster's range that it maps to (``networks.address_choice``).
+
+This table is only in memory. Docker's driver stores the replicas, and refills the table at the start.
 """
 
 from collections import Counter
@@ -27,16 +31,19 @@ class _Use(NamedTuple):
 
 
 class Reservations:
-    """``allocator`` returns None if address allocation is off. Addresses are integers."""
+    """The last use of each address (an integer). ``allocator`` returns None if IPAM is off."""
 
     def __init__(self, allocator: Callable[[], Allocator | None]) -> None:
         self._allocator = allocator
         self._uses: dict[str, dict[int, _Use]] = {}
         """By network ID and address, oldest first."""
-        self._stand_ins = Counter[int]()  # networks can have the same stand-ins
+        self._stand_ins = Counter[int]()  # a count, because several networks can use one stand-in
 
     def record(self, network: Network, address: int, replica: str) -> None:
-        """A container has an address, which replaces any earlier reservation of it."""
+        """Record that a container has an address, which replaces any earlier reservation of it.
+
+        ``replica`` identifies the replica; it is empty for a one-off container, which reserves nothing.
+        """
         self.forget(network.id, address)
         allocator, stand_in = self._allocator(), None
         if replica and allocator is not None:
@@ -77,13 +84,13 @@ class Reservations:
         return set({use.replica: address for address, use in uses.items() if use.replica}.values())
 
     def oldest_first(self, network: Network, superseded: bool) -> list[int]:
-        """The ``superseded`` reservations, or else the ``latest`` ones."""
+        """Reserved addresses: with ``superseded`` the superseded ones, and otherwise the ``latest`` ones."""
         latest, uses = self.latest(network.id), self._uses.get(network.id, {})
         return [address for address, use in uses.items() if use.replica and (address in latest) != superseded]
 
 
 def _stand_in(allocator: Allocator, network: Network, address: IPv4Address) -> int | None:
-    """The address of the cluster's range without which no other host allocates this address, if any."""
+    """The address in the cluster's range that a host must own to allocate this one, if any."""
     whole = allocator.config.allocation_range
     if not network.isolated:
         return int(address) if address in whole else None

@@ -1,7 +1,7 @@
-"""TCP connections between daemons.
+"""The TCP connections between daemons: the I/O for the pure mesh.
 
-Received bytes go to the mesh, and the bytes of the mesh are sent as fast as the socket accepts them. While a
-socket is full, the mesh merges the updates that wait for it.
+Received bytes go to the mesh. Bytes to send are pulled from the mesh only as fast as the socket accepts them,
+so while a socket is full, the mesh can merge the updates that wait for it.
 """
 
 import asyncio
@@ -37,6 +37,8 @@ _LAST_RECEIVED = struct.Struct("=52xII")
 
 
 class LinkHandler(Protocol):
+    """What ``Links`` calls. ``NodeRunner`` implements it, and passes the calls to the mesh."""
+
     def link_accepted(self, link: LinkId, remote: Address, local: Address) -> bool:
         """A peer connected; False rejects it."""
 
@@ -158,7 +160,7 @@ class Links:
         elif connection is not None:
             connection.drop()
 
-    # called by connections
+    # -- called by ``_Link``
 
     def opened(self, connection: _Link, remote: Address, local: Address) -> bool:
         """Register an established connection; False rejects it."""
@@ -241,7 +243,7 @@ class _Link(asyncio.Protocol):
 
     def resume_writing(self) -> None:
         self._paused = False
-        asyncio.get_running_loop().call_soon(self.write_pending)  # the transport has not finished its write
+        asyncio.get_running_loop().call_soon(self.write_pending)  # not now: asyncio is still writing
 
     def is_unacknowledged(self, now: float) -> bool:
         """Whether nothing, not even an ACK, has arrived for ``UNACKNOWLEDGED_AFTER`` seconds.
@@ -265,7 +267,7 @@ class _Link(asyncio.Protocol):
             self._transport.write(data)
 
     def close_after(self, final_message: bytes) -> None:
-        """Send this, and reset the connection a moment later, as a reset discards data that was not read."""
+        """Send this, and reset the connection only a moment later, because a reset discards unread data."""
         if self._transport is not None and not self._transport.is_closing():
             self._transport.write(final_message)
             asyncio.get_running_loop().call_later(CLOSE_DELAY, self.drop)
@@ -277,9 +279,9 @@ class _Link(asyncio.Protocol):
 
 
 async def _connect(target: Address) -> socket.socket:
-    """Raises OSError."""
+    """A non-blocking TCP socket that is connected to ``target``. Raises OSError."""
     family = socket.AF_INET6 if is_ipv6(target[0]) else socket.AF_INET
-    # Without the protocol, asyncio would not turn off Nagle's algorithm (its ``_set_nodelay``, Python 3.14).
+    # Without IPPROTO_TCP, asyncio would not turn off Nagle's algorithm (its ``_set_nodelay``, Python 3.14).
     sock = socket.socket(family, socket.SOCK_STREAM, socket.IPPROTO_TCP)
     try:
         sock.setblocking(False)

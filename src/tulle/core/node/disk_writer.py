@@ -17,7 +17,8 @@ log = logging.getLogger(__name__)
 
 CHECK_INTERVAL = 5.0
 SLOW_WRITE, SLOW_WRITES, SLOW_FOR = 0.5, 3, 60.0
-"""The seconds that a slow write takes, how many in a row are reported, and for how many seconds."""
+"""``status`` reports a slow disk if the last ``SLOW_WRITES`` writes each took ``SLOW_WRITE`` seconds or
+more. The report ends ``SLOW_FOR`` seconds after the last write."""
 
 
 class DiskWriter:
@@ -26,7 +27,7 @@ class DiskWriter:
     def __init__(self, store: Store) -> None:
         self.store = store
         self._thread = Workers(1)
-        self._written = asyncio.Event()
+        self._written = asyncio.Event()  # set and replaced after each batch; see ``next``
         self.problem = ""
         """Why the state cannot be written now; "" if it can."""
         self._durations: tuple[float, ...] = ()  # of the last writes; the thread replaces the tuple

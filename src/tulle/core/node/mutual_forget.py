@@ -1,8 +1,9 @@
 """Separates a cluster of two hosts that have both run ``host forget`` for each other.
 
-``host forget`` on one side only removes the address from those that the user wants dialled. Discovery still
-remembers the host by its key, and reconnects. Larger clusters are not separated: through a third host,
-discovery would reconnect the two anyway.
+On one side alone, ``host forget`` only removes the address from the configured targets. Discovery still
+remembers the other host by its key, and reconnects.
+
+Larger clusters are not separated, because discovery would reconnect the two hosts through a third anyway.
 """
 
 import logging
@@ -17,8 +18,9 @@ SUBJECT = Subject("host-forgotten", int, bool)
 
 
 class MutualForget:
-    """Tells the only other host by RPC that it was forgotten here. If it has forgotten this host too, both
-    stop searching for each other.
+    """Tells the only other host by RPC that it was forgotten here.
+
+    If that host has forgotten this host too, both stop searching for each other.
     """
 
     def __init__(self, runner: NodeRunner, rpc: Rpc) -> None:
@@ -26,13 +28,13 @@ class MutualForget:
         rpc.serve(SUBJECT, self._forgotten_by)
 
     async def announce(self) -> None:
-        """Call after ``host forget``."""
+        """Call this after ``host forget``. It does nothing unless the only other host was forgotten."""
         mesh = self._runner.node.mesh
         if self._runner.node.members is None or (peer := mesh.forgotten_neighbour()) is None:
             return
         try:
             is_mutual = await self._rpc.call(peer, SUBJECT, mesh.self_name)
-        except UserError as error:  # the command notes that discovery reconnects
+        except UserError as error:  # not an error for the user: the command says that discovery reconnects
             log.info("the forgotten host was not notified, so discovery still reconnects to it: %s", error)
             return
         if is_mutual:

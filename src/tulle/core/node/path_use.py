@@ -1,8 +1,9 @@
 """Finds out which other hosts get container traffic, so that the node probes those paths more often and keeps
 connections to those hosts.
 
-The daemon sees no frames of the kernel's data path. The data path marks the hosts that it serves, and only
-their counters are read: an idle host reads one map entry per second, whatever the size of the cluster.
+The daemon does not see the frames of the kernel's data path, so it polls. The data path marks each host with
+which it exchanges frames, and only the counters of marked hosts are read. So an idle host reads one map entry
+per second, whatever the size of the cluster.
 """
 
 import math
@@ -15,17 +16,21 @@ from tulle.host.bpf.layout import PeerUse
 from tulle.host.userspace.path import DataPath
 
 LARGE_PACKET = 1000
-"""Bytes after which traffic is bulk. A few small packets, such as ARP, do not depend on the MTU."""
+"""Traffic with a host is *bulk* once it adds up to this many bytes. Only bulk traffic can depend on the MTU,
+unlike a few small packets such as ARP."""
 
 
 class PathUse:
-    """``data_path`` returns the current data path, which a repair replaces. Times are monotonic seconds."""
+    """Polls the data path for traffic. Times are monotonic seconds.
+
+    ``data_path`` returns the current data path, because a repair can replace it.
+    """
 
     def __init__(self, data_path: Callable[[], DataPath]) -> None:
         self._data_path = data_path
         # Each peer's byte count when it last had bulk traffic.
         self._bytes: dict[ShortId, int] = {}
-        self._bulk: frozenset[ShortId] = frozenset()
+        self._bulk: frozenset[ShortId] = frozenset()  # the peers with bulk traffic at the last poll
         self._next_poll = -math.inf
 
     def poll(self, now: float) -> TrafficReport | None:
@@ -34,7 +39,7 @@ class PathUse:
             return None
         self._next_poll = now + INTERVAL / 2  # twice per probe interval: calls are not aligned with probes
         marks = self._data_path().take_peer_use()
-        # A cached flow renews its mark only every few seconds.
+        # A cached flow renews its mark only every few seconds, so also check the peers of the last poll.
         self._bulk = frozenset(filter(self._has_carried_bulk, self._bulk | marks.keys()))
         partners = frozenset(peer for peer, use in marks.items() if PeerUse.OWN_UNICAST in use)
         return TrafficReport(partners, self._bulk) if partners or self._bulk else None
@@ -42,7 +47,7 @@ class PathUse:
     def _has_carried_bulk(self, peer: ShortId) -> bool:
         traffic = self._data_path().traffic(peer)
         total = traffic.tx_bytes + traffic.rx_bytes + traffic.relay_bytes
-        if abs(total - self._bytes.get(peer, 0)) < LARGE_PACKET:  # counters may restart
+        if abs(total - self._bytes.get(peer, 0)) < LARGE_PACKET:  # ``abs``: counters may restart
             return False
         self._bytes[peer] = total
         return True

@@ -1,8 +1,10 @@
-"""Finds out whether the machine of a lost peer still responds.
+"""Finds out whether the machine of a lost peer still responds, by connecting to the peer's TCP port.
 
-The result never proves that its containers are gone: the machine may be disconnected, a firewall may respond
-for it, and containers continue without their daemon. Nor does it prove that the peer is there: another
-machine may have its address.
+``host rm`` uses this before it takes over the peer's addresses.
+
+The result never proves that the peer's containers are gone: the machine may be disconnected, a firewall may
+respond for it, and containers continue without their daemon. Nor does it prove that the peer is there:
+another machine may have its address.
 """
 
 import asyncio

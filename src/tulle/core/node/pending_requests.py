@@ -1,4 +1,4 @@
-"""Waits for the allocator's responses to requests."""
+"""Lets coroutines wait for the pure node's responses to their requests, such as allocations and RPCs."""
 
 import asyncio
 import itertools
@@ -9,10 +9,10 @@ from tulle.errors import UserError
 
 
 class Tickets:
-    """Lets coroutines await the pure allocator, which identifies each request and its response by a number,
-    the ticket.
+    """Matches requests with responses, which the node identifies by the same number, the *ticket*.
 
-    ``asked`` is called after each new request, and ``withdraw`` with a request whose caller was cancelled.
+    ``asked`` is called after each new request. ``withdraw`` is called with the ticket of a request whose
+    caller was cancelled.
     """
 
     def __init__(self, withdraw: Callable[[int], None], asked: Callable[[], None] = lambda: None) -> None:
@@ -24,7 +24,8 @@ class Tickets:
     async def ask(self, make: Callable[[int], None], known_result: Callable[[], Any] = lambda: None) -> Any:
         """Call ``make`` with a new ticket, and wait for its response. Raises the UserError of the response.
 
-        ``known_result``: returns the result if it is known already, but not on disk; otherwise None.
+        An allocator's response follows the disk write. To skip that wait, ``known_result`` can return the
+        result right after ``make``. If it returns None, this waits as usual.
         """
         ticket = next(self._numbers)
         response = self._waiting[ticket] = asyncio.get_running_loop().create_future()

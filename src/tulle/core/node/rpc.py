@@ -1,7 +1,7 @@
 """Remote procedure calls between daemons, over any number of hops of the mesh.
 
-A request can be lost or repeated, so its handler must tolerate both; most handlers only read. A handler may
-take ``MAX_SECONDS``.
+A request can be lost or repeated, so its handler must tolerate both; most handlers only read. A handler is
+cancelled after ``MAX_SECONDS``.
 """
 
 import asyncio
@@ -20,7 +20,7 @@ from tulle.node.rpc_channel import RpcRequest
 TIMEOUT = 3.0
 MAX_SECONDS = 10.0
 GOSSIP_WAIT, _PAUSE = 2.0, 0.02
-"""Seconds that a handler waits for gossip that its request has overtaken, and between two checks."""
+"""The seconds for which ``await_gossip`` waits, and the seconds between its checks."""
 
 
 class Subject[Request, Response](msgspec.Struct, frozen=True):
@@ -36,11 +36,16 @@ class Subject[Request, Response](msgspec.Struct, frozen=True):
 
 
 async def await_gossip(has_arrived: Callable[[], bool]) -> bool:
-    """Whether a change that another host asks about has arrived here, after ``GOSSIP_WAIT`` at the latest."""
+    """Wait up to ``GOSSIP_WAIT`` until gossip has brought a change. Returns whether it has arrived.
+
+    Handlers need this because a request about a change can overtake the gossip with that change.
+    """
     return await wait_until(has_arrived, GOSSIP_WAIT, _PAUSE)
 
 
 class Rpc:
+    """Registers the handler of each ``Subject`` (``serve``), and calls other hosts (``call``)."""
+
     def __init__(self, runner: NodeRunner) -> None:
         self._runner = runner
         self._handlers: dict[str, Callable[[object], Awaitable[object]]] = {}
@@ -52,7 +57,10 @@ class Rpc:
         handler: Callable[[Request], Awaitable[Response]],
         limit: asyncio.Semaphore | None = None,
     ) -> None:
-        """Handle these requests, including this host's own. A UserError of the handler goes to the caller."""
+        """Handle these requests, including this host's own. A UserError of the handler goes to the caller.
+
+        ``limit`` bounds the number of concurrent calls of the handler.
+        """
 
         async def handle(body: object) -> Response:
             request = msgspec.convert(body, subject.request)
@@ -109,8 +117,9 @@ class Rpc:
     ) -> dict[PeerName, str]:
         """The peers that do not confirm that they have applied a change, each with the reason.
 
-        Only the ``expected`` response is proof: an open connection outlasts the start of a partition, and a
-        refusal may come from the rate limit. The handler should use ``await_gossip``.
+        Only the ``expected`` response is a confirmation. An open connection is not, because it outlasts the
+        start of a partition. A refusal is not, because it may come from the peer's rate limit. The handler
+        should use ``await_gossip``.
         """
         return {
             peer: str(response) if isinstance(response, UserError) else "it has not applied the change yet"

@@ -2,8 +2,8 @@
 returns.
 
 Everything runs in one event loop. Every call of the node must be followed by ``pump``. ``pump`` executes the
-node's events until there are no more, and then sets one timer to the node's next deadline. For events that
-arrive in large numbers, such as frames and messages of peers, this happens once for all of them.
+node's events until there are no more, and then sets one timer to the node's next deadline. Input that
+arrives in large numbers, such as frames and messages of peers, uses ``pump_soon``, which pumps once for all.
 """
 
 import asyncio
@@ -83,6 +83,8 @@ def now() -> Instant:
 
 
 class NodeRunner:
+    """Connects the node to sockets, timers, the kernel and the disk. ``_handlers`` maps its events."""
+
     def __init__(self, node: Node, kernel: Kernel, disk: DiskWriter | None = None) -> None:
         """``disk`` writes the node's records in the background; None: they are written immediately."""
         self.node = node
@@ -141,7 +143,10 @@ class NodeRunner:
         self._execute_all()
 
     def pump_soon(self, *, called: bool = True) -> None:
-        """``pump`` in the next turn of the event loop, so that changes share one write and one gossip."""
+        """``pump`` in the next turn of the event loop, so that changes share one disk write and one gossip.
+
+        ``called``: see ``_called``.
+        """
         self._called |= called
         if self._scheduled_pump is None and not self._pumping and not self._closed:
             self._scheduled_pump = asyncio.get_running_loop().call_soon(self._execute_all)
@@ -242,7 +247,7 @@ class NodeRunner:
         self.pump()
 
     def wireguard_device_changed(self, missing: str) -> None:
-        """This host has no WireGuard device now for the reason ``missing``, or has one again ("")."""
+        """``missing`` is the reason why the WireGuard device has disappeared, or "" if it exists again."""
         self.node.datapath.wireguard.device_changed(missing, now())
         self.pump()
 
@@ -277,8 +282,7 @@ class NodeRunner:
         self.pump_soon()
 
     def link_pull(self, link: LinkId) -> bytes:
-        """The next data to send. Pending events run first: data may only be sent after its records are
-        saved."""
+        """The next data to send. Pending events run first, because data must not precede its disk write."""
         if self._scheduled_pump is not None:
             self._execute_all()
         data = self.node.mesh.pull(link, now())
@@ -308,8 +312,11 @@ class NodeRunner:
             self._timer = asyncio.get_running_loop().call_at(deadline, self._tick)
 
     def _tick(self) -> None:
-        """The timer has fired. The node first gets waiting frames and fresh counters, so that it does not
-        take an unread reply for a lost one, and then handles its deadlines."""
+        """Let the node handle its deadlines, because the timer has fired.
+
+        The node first gets waiting frames and fresh counters, so that it does not mistake an unread reply for
+        a lost one.
+        """
         delay = 0.0 if self._timer is None else now().mono - self._timer.when()
         # A deadline that had passed when the timer was set makes it late, but not for lack of CPU time.
         waited_for_cpu = min(delay, now().mono - self._timer_set_at)
@@ -328,7 +335,7 @@ class NodeRunner:
             self._timer = asyncio.get_running_loop().call_later(PAUSE_AFTER_ERROR, self._tick)
 
     def _report_counters(self) -> None:
-        """Tell the node what causes no event: traffic, the need for a new key, unacknowledged TCP data."""
+        """Poll what causes no event, and tell the node: traffic, a key to renew, unacknowledged TCP data."""
         self.node.sleeve.counted(self._kernel.sleeve.changed_counts(), now())
         if (traffic := self._path_use.poll(now().mono)) is not None:
             self.node.traffic_seen(traffic, now())
