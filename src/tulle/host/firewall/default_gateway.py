@@ -18,6 +18,7 @@ chain.
 
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
+from functools import lru_cache
 from ipaddress import IPv4Address, IPv4Network, IPv6Network, collapse_addresses
 
 from tulle.host.firewall import marks
@@ -82,7 +83,7 @@ class Routed:
     @classmethod
     def of(cls, networks: Iterable[IPv4Network], without: Iterable[IPv4Network]) -> Routed:
         """Create the value from subnets that may overlap, by merging them."""
-        return cls(frozenset(collapse_addresses(networks)), frozenset(collapse_addresses(without)))
+        return cls(frozenset(collapsed(frozenset(networks))), frozenset(collapsed(frozenset(without))))
 
     def sets(self) -> dict[str, Iterable[IPv4Network | IPv6Network]]:
         """The content of the nftables sets."""
@@ -96,6 +97,13 @@ class Routed:
 
 NOBODY = Routed()
 """The host is the default gateway of no network."""
+
+
+@lru_cache(maxsize=8)
+def collapsed(networks: frozenset[IPv4Network]) -> tuple[IPv4Network, ...]:
+    """The fewest networks with the same addresses, sorted. This is cached, because it is slow for a host's
+    hundreds of networks, and one change of the firewall needs it many times."""
+    return tuple(collapse_addresses(networks))
 
 
 def routed_rules(gateway: Gateway | None, routed: Routed, uplinks: Sequence[str]) -> list[Rule]:

@@ -129,6 +129,8 @@ class OwnedTable:
         self._members: dict[str, set[tuple[int, bool]]] = {}
         """What each named set should contain. ``nft.boundary`` turns an element into such a pair: its value,
         and False if it only marks the end of an interval."""
+        self._verified: dict[str, list[bytes]] = {}
+        """The kernel's last listing of each set that matched ``_members``. An equal one needs no decoding."""
         self._reference: _Listing | None = None
         self._intact_at = b""
         """The generation of the kernel's tables at the last comparison without a difference; b"": unknown."""
@@ -275,7 +277,7 @@ class OwnedTable:
 
     def _expect_members(self, messages: Iterable[Message]) -> None:
         """Apply the changes of sets in these messages to ``_members``."""
-        self._intact_at = b""
+        self._intact_at, self._verified = b"", {}
         for message in messages:
             if message.kind not in (NEWSET, NEWSETELEM, DELSETELEM):
                 continue
@@ -317,7 +319,9 @@ class OwnedTable:
             return "had other rules"
         self._reference = listing
         for name, members in self._members.items():
-            if set(map(nft.boundary, kernel.members(self._family_id, self._name, name))) != members:
+            listed = kernel.members(self._family_id, self._name, name)
+            if listed != self._verified.get(name) and set(map(nft.boundary, listed)) != members:
                 return f"had other elements in the set {name}"
+            self._verified[name] = listed
         self._intact_at = generation
         return ""

@@ -8,10 +8,11 @@ and ``BRIDGED`` between containers. So most rules only match a mark.
 
 from collections.abc import Iterator
 from dataclasses import dataclass
-from ipaddress import IPv4Network, collapse_addresses
+from ipaddress import IPv4Network
 
 from tulle.datapath.wireguard import INSIDE
 from tulle.host.firewall import marks
+from tulle.host.firewall.default_gateway import collapsed
 from tulle.host.firewall.foreign.foreign_rules import (
     COMMENT_PREFIX,
     Condition,
@@ -144,7 +145,7 @@ def _sources(config: FirewallConfig, wanted: Wanted) -> Iterator[Source]:
         yield Source(config.wireguard, INSIDE, is_tunnel=True)
     if config.gateway is None or config.has_pods:
         return
-    subnets = list(collapse_addresses(filter(None, (config.gateway.inside, *wanted.routed.networks))))
+    subnets = collapsed(wanted.routed.networks.union(filter(None, [config.gateway.inside])))
     for link in filter(None, (config.bridge, config.wireguard if wanted.has_clients else "")):
         yield from (Source(link, subnet) for subnet in subnets)
         yield Source(link, PREFIX)

@@ -1,5 +1,7 @@
 """Docker's network driver: persistent networks, endpoints, and what a joining container is told."""
 
+import asyncio
+from collections.abc import Callable
 from contextlib import nullcontext
 from ipaddress import IPv4Address, IPv4Network
 from itertools import permutations
@@ -11,6 +13,7 @@ from testlib.stand_ins import async_returning
 from tulle.errors import UserError
 from tulle.host.firewall.default_gateway import Routed
 from tulle.networks.network import SHARED
+from tulle.runtimes.docker.plugin.networks.network_records import NetworkRecord
 from tulle.runtimes.docker.plugin.protocol.plugin_messages import PORTS, veth_of
 
 from .conftest import Docker, Refused
@@ -103,6 +106,30 @@ async def test_the_host_is_the_gateway_of_networks_with_egress(docker: Docker) -
     await docker.call("NetworkDriver.DeleteNetwork", NetworkID="n3")
     await docker.driver.stop()
     assert docker.routed.without == {own}
+
+
+@pytest.mark.parametrize("has_early_container", [False, True])
+async def test_a_new_network_is_routed_once_it_is_published_or_used(
+    docker: Docker, monkeypatch: pytest.MonkeyPatch, has_early_container: bool
+) -> None:
+    """Its subnet may change until then, and each change rewrites the firewall."""
+    published, sync = asyncio.Event(), docker.driver.network_sync
+
+    async def follow_creation(ident: str, resume_docker: Callable[[], None]) -> None:
+        resume_docker()
+        await published.wait()
+
+    monkeypatch.setattr(sync, "follow_creation", follow_creation)
+    monkeypatch.setattr(sync, "admit", async_returning(NetworkRecord("n1", "10.32.0.0/16", isolated="")))
+    sync.of = async_returning(SHARED)
+    await docker.network("n1")
+    assert not docker.routed.networks
+    if has_early_container:
+        await docker.endpoint("n1", ONE, "10.32.0.1/16", BOX, **UNPUBLISHED)
+        assert docker.routed.networks
+    published.set()
+    await docker.driver.stop()
+    assert docker.routed.networks == {IPv4Network("10.32.0.0/16")}
 
 
 async def add_overlapping_networks(docker: Docker) -> IPv4Network:

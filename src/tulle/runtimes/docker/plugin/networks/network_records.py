@@ -7,6 +7,7 @@ applies in memory. This module also validates the options of new networks.
 from collections.abc import Collection, Iterable, Mapping
 from contextlib import suppress
 from enum import Enum, auto
+from functools import cached_property
 from ipaddress import IPv4Address, IPv4Network
 from typing import Any, Protocol
 
@@ -65,7 +66,7 @@ class Scope(Enum):
     """Its record was lost: see ``network_recovery``. This scope is never stored."""
 
 
-class NetworkRecord(msgspec.Struct, frozen=True):
+class NetworkRecord(msgspec.Struct, frozen=True, dict=True):
     """What the driver remembers about one Docker network. ``ident`` is Docker's network ID."""
 
     ident: str
@@ -88,7 +89,7 @@ class NetworkRecord(msgspec.Struct, frozen=True):
     ipv6: bool = True
     """Whether its containers get IPv6 addresses. Only for a swarm's network, or a part of the shared one."""
 
-    @property
+    @cached_property
     def scope(self) -> Scope:
         if self.isolated is None:
             return Scope.SHARED
@@ -96,7 +97,7 @@ class NetworkRecord(msgspec.Struct, frozen=True):
             return Scope.UNKNOWN
         return Scope.ISOLATED if self.isolated else Scope.UNPUBLISHED
 
-    @property
+    @cached_property
     def network_id(self) -> str:
         """The cluster-wide ID; empty unless the scope is ISOLATED."""
         return self.isolated if self.isolated and self.scope is Scope.ISOLATED else ""
@@ -104,7 +105,7 @@ class NetworkRecord(msgspec.Struct, frozen=True):
     def as_unknown(self) -> NetworkRecord:
         return msgspec.structs.replace(self, isolated=_UNKNOWN)
 
-    @property
+    @cached_property
     def subnet(self) -> IPv4Network:
         return IPv4Network(self.subnet_text)
 
