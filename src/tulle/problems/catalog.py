@@ -372,8 +372,9 @@ class Code(Enum):
     ADDRESSES_UNSTABLE = (
         Severity.INFO,
         "Docker chooses a network's addresses on this host, so services can swap them when they restart.",
-        "Stop all containers of that network on this host for 10 seconds. If the network must keep its ID or"
-        " is very small, give its containers fixed addresses.",
+        "Stop all containers of that network on this host for 10 seconds, or remove them if they were created"
+        " with the network's ID. If the network must keep its ID or is very small, give its containers fixed"
+        " addresses.",
     )
     NETWORK_SPLIT = (
         Severity.ERROR,
