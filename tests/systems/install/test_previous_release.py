@@ -104,6 +104,7 @@ def too_old_package(directory: Path) -> Path:
     shutil.copytree(source, modules, ignore=shutil.ignore_patterns("__pycache__"))
     for control in (files / "DEBIAN/control", files / "usr/lib/tulle/package/control"):
         control.write_text(re.sub("(?m)^Version: .*", f"Version: {TOO_OLD}", control.read_text()))
+    (files / "usr/lib/tulle/package/firewall-check").touch()  # 0.15 needs this file to rebuild its package
     listing = run(["env", "-C", files, "find", "./usr"]).stdout
     (files / "usr/lib/tulle/package/files").write_text(listing)
     run(["dpkg-deb", "--root-owner-group", "-Zgzip", "-z1", "--build", files, result], timeout=300)
