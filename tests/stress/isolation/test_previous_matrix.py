@@ -28,12 +28,13 @@ def _is_forwarded_by_exposed_host(stage: Stage, connection: Connection) -> bool:
 
 
 def _evades_rules_on_gwbridge(_: Stage, connection: Connection) -> bool:
-    """The host connected to a container with rules on docker_gwbridge, and chose its LAN address as source.
+    """The host connected to a container with rules on docker_gwbridge, and bound another address of its own.
 
-    The container cannot tell that from an external client. With the usual source, the port stays open.
+    The container cannot tell that from an external client. With the default source, the port stays open.
     """
-    is_from_lan_address = connection.client == "h1" and connection.binding.startswith("h1 eth0 IPv4 address")
-    return is_from_lan_address and connection.target.startswith(f"vault eth1 IPv4 address {LOCAL_SERVICE}/")
+    sources = [f"h1 {interface} IPv4 address" for interface in ("eth0", "tulle", "tun0", "virbr0")]
+    is_to_loopback_port = connection.target.startswith(f"vault eth1 IPv4 address {LOCAL_SERVICE}/")
+    return connection.client == "h1" and connection.binding in sources and is_to_loopback_port
 
 
 SECURITY_FIXES: dict[str, Callable[[Stage, Connection], bool]] = {

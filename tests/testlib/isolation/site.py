@@ -163,16 +163,16 @@ class Site:
 
 
 def _without_route(client: Namespace, arrivals: Iterable[Arrival]) -> set[Arrival]:
-    """The IPv4 datagrams from sockets that were bound to an interface with no route to their target.
+    """The IPv4 probes from sockets that were bound to an interface with no route to their target.
 
     Linux then takes the target for a neighbour (``ip_route_output_key_hash_rcu`` in net/ipv4/route.c). Such a
-    datagram arrives if the client has overheard an ARP request from that address, which depends on the timing
+    probe arrives if the client has overheard an ARP request from that address, which depends on the timing
     of the other probes.
     """
     by_lookup: dict[str, list[Arrival]] = defaultdict(list)
     for arrival in arrivals:
-        (ip, protocol, _), interface = arrival.probe.target, arrival.probe.interface
-        if interface and protocol == UDP and ip.version == 4 and not (ip.is_multicast or ip.is_reserved):
+        ip, interface = arrival.probe.target.ip, arrival.probe.interface
+        if interface and ip.version == 4 and not (ip.is_multicast or ip.is_reserved):
             by_lookup[f"route get fibmatch {ip} oif {interface}\n"].append(arrival)
     lookups = list(by_lookup)
     errors = client.run("ip", "-force", "-batch", "-", text="".join(lookups), check=False).stderr
