@@ -88,7 +88,8 @@ def _preferences(seed: str, unsplit: Sequence[int], count: int) -> Iterator[int]
     for number in unsplit:
         yield from range(number * parts, (number + 1) * parts)
     for batch in itertools.count():
-        yield from (value * count >> 32 for value in _hashes(f"{seed} {batch}", 32))
+        # Scale each 32-bit value to the range from 0 to ``count``.
+        yield from ((value * count) >> 32 for value in _hashes(f"{seed} {batch}", 32))
 
 
 def _seed(target: Backend, by_address: bool) -> str:

@@ -152,7 +152,7 @@ class SettingsChannel:
         for kind, key, value in restored:
             if kind == KIND and _is_plausible(bytes.fromhex(key), value):
                 self._store(bytes.fromhex(key), value)
-        self._unsaved.clear()
+        self._unsaved.clear()  # the restored entries are on disk already
 
     def all(self) -> Sequence[Setting]:
         """Each setting once, in order, with the staged changes."""
@@ -218,7 +218,11 @@ class SettingsChannel:
     def merge(self, dialect: str, payload: bytes, sender: PeerName, broadcast: bool, now: Instant) -> Merged:
         """Merge the settings of another host. Raises BadMessage."""
         message: _Message = unpack(payload, FORMAT, _Message, "settings") or _Message()
-        valid = [entry for entry in message.entries if len(entry[0]) == ID_SIZE and _is_plausible(*entry)]
+        valid = [
+            (ident, body)
+            for ident, body in message.entries
+            if len(ident) == ID_SIZE and _is_plausible(ident, body)
+        ]
         fresh = {ident for ident, body in valid if self._store(ident, body)}
         received = {ident for ident, _ in valid if self._has(ident)}
         return Merged(frozenset(received), frozenset(fresh))
@@ -265,7 +269,8 @@ class SettingsChannel:
             return False
         exists = ident in self._bodies
         if body:
-            if body <= self._bodies.get(ident, b"") or (not exists and len(self._bodies) >= MAX_SETTINGS):
+            is_known_or_loses = body <= self._bodies.get(ident, b"")
+            if is_known_or_loses or (not exists and len(self._bodies) >= MAX_SETTINGS):
                 return False
             self._bodies[ident] = body
         else:

@@ -46,6 +46,7 @@ _SENTENCE_WORD = re.compile(
 )
 """Between spaces, these show that a user has written a sentence instead of a list of names."""
 _OUTSIDE_FROM = re.compile(rf"(?<![^\s,]){OUTSIDE}(:[^\s,]+(?:,[0-9][^\s,.]*(?![^\s,]))*)?\s+from\s+")
+"""Matches "outside:80,443 from ". Its group has the ports, with the colon."""
 _FORMS = "write web, web:5432, 10.9.0.0/24:53/udp or outside:443"
 
 
@@ -127,6 +128,7 @@ def parse_rules(text: str) -> Rules:
             f"rule list too long ({len(text)} characters, limit {MAX_RULES_LENGTH}); use subnets instead of"
             " single addresses"
         )
+    # Remove the spaces around colons, so that "web: 80" is one word.
     text = ":".join(part.strip() for part in without_comments(text).lower().split(":"))
     if match := _OUTSIDE_FROM.search(text):
         # "outside:80 from 198.51.100.0/24" probably means "198.51.100.0/24:80".
@@ -157,24 +159,35 @@ def _parse_list(text: str) -> tuple[list[Rule], str]:
     found: list[Rule] = []
     ambiguous = ""
     for group in text.split():
-        portless: list[Rule] = []  # the senders without ports since the last sender with ports
-        sharing: list[Rule] = []  # the senders that share the ports of the last rule
-        for word in split_entries(group):
-            if found and found[-1].ports and not portless and _PORTS.match(word):  # web:80,443
-                rule = _parse_rule(f"{found[-1].who}:{word}")
-            elif word == NOBODY:
-                continue
-            elif not (rule := _parse_rule(word)).ports:
+        is_ambiguous = _parse_group(group, found)
+        if is_ambiguous and not ambiguous:
+            ambiguous = group
+    return found, ambiguous
+
+
+def _parse_group(group: str, found: list[Rule]) -> bool:
+    """Append the rules of a group to ``found``, and return whether the group is ambiguous."""
+    is_ambiguous = False
+    portless: list[Rule] = []  # the senders without ports since the last sender with ports
+    sharing: list[Rule] = []  # the senders that share the ports of the last rule
+    for word in split_entries(group):
+        if word == NOBODY:
+            continue
+        follows_ports = bool(found and found[-1].ports and not portless)
+        if follows_ports and _PORTS.match(word):  # the 443 in web:80,443
+            rule = _parse_rule(f"{found[-1].who}:{word}")
+        else:
+            rule = _parse_rule(word)
+            if not rule.ports:
                 portless.append(rule)
                 continue
-            else:
-                sharing, portless = portless, []
-            ambiguous = ambiguous or (group if sharing else "")
-            found += [*(rule._replace(who=sender.who) for sender in sharing), rule]
-            if len(found) > MAX_RULES_LENGTH:  # shared ports multiply: each sender gets a rule for each
-                raise UserError(f"the rules name more than {MAX_PORTS} ports; a name alone allows all")
-        found += portless
-    return found, ambiguous
+            sharing, portless = portless, []
+        is_ambiguous |= bool(sharing)
+        found += [*(rule._replace(who=sender.who) for sender in sharing), rule]
+        if len(found) > MAX_RULES_LENGTH:  # shared ports multiply: each sender gets a rule for each
+            raise UserError(f"the rules name more than {MAX_PORTS} ports; a name alone allows all")
+    found += portless
+    return is_ambiguous
 
 
 def _limited_to(sender: Rule, others: Iterable[Rule]) -> list[Rule]:
@@ -197,9 +210,11 @@ def _parse_rule(word: str) -> Rule:
     if not has_ports:
         return Rule(_parse_who(who, word))
     match = _PORTS.match(ports)
-    if match is None or not 0 < int(match[1]) <= int(match[2] or match[1]) <= MAX_PORT:
-        raise UserError(f"{word[:60]!r} names no port from 1 to {MAX_PORT}; {_FORMS}")
-    return Rule(_parse_who(who, word), range(int(match[1]), int(match[2] or match[1]) + 1), match[3] or "")
+    if match is not None:
+        first, last, protocol = int(match[1]), int(match[2] or match[1]), match[3] or ""
+        if 0 < first <= last <= MAX_PORT:
+            return Rule(_parse_who(who, word), range(first, last + 1), protocol)
+    raise UserError(f"{word[:60]!r} names no port from 1 to {MAX_PORT}; {_FORMS}")
 
 
 def _parse_who(who: str, word: str) -> str:
@@ -310,7 +325,7 @@ def accepts(
     return any(
         permit.outside == outside
         and (permit.protocol, permit.port) in ((ANY, 0), (protocol, port))
-        and not (address ^ permit.first) >> (32 - permit.prefixlen)  # the address is in the prefix
+        and ((address ^ permit.first) >> (32 - permit.prefixlen)) == 0  # the address is in the prefix
         for permit in allowed
     )
 

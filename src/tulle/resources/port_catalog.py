@@ -65,11 +65,8 @@ class PortCatalog:
         for address in self._endpoints.by_port.get(port, ()):
             for endpoint in self._endpoints.at(address):
                 backend = endpoint.ports.get(port)
-                if (
-                    backend is not None
-                    and endpoint.name.endswith(suffix)
-                    and self._is_live(endpoint, address)
-                ):
+                is_in_domain = endpoint.name.endswith(suffix)
+                if backend is not None and is_in_domain and self._is_live(endpoint, address):
                     request = PortRequest(
                         backend.place, endpoint.name.removesuffix(suffix), port, backend.target
                     )

@@ -15,7 +15,7 @@ LABEL = "tulle.publish"
 """The label of containers that lists their published ports."""
 MAX_IN_LABEL = 128
 """The limit for the ports in one container's label. Each port needs a DNS record on all hosts."""
-_PORT_SYNTAX = re.compile(
+_PORT_SYNTAX = re.compile(  # [ADDRESS:]FIRST[-LAST][:TARGET[-LAST_TARGET]][/PROTOCOL][/affinity]
     r"(?:(?P<ipv4>\d+\.[\d.]+):|\[(?P<ipv6>[^\]]+)\]:)?"
     r"(?P<first>\d{1,5})(?:-(?P<last>\d{1,5}))?(?::(?P<target>\d{1,5})(?:-(?P<last_target>\d{1,5}))?)?"
     r"(?:/(?P<protocol>tcp|udp))?(?P<affinity>/affinity)?\Z",
@@ -130,6 +130,7 @@ def _parse_port(word: str) -> tuple[Port, int]:
 def parts_outside(port: Port, gaps: Iterable[range]) -> list[Port]:
     """The parts of a port or range that remain if the port numbers in ``gaps`` are cut out."""
     parts, start, stop = [], port.number, port.numbers.stop
+    # The extra gap after the end closes the last part.
     for gap in [*sorted(filter(None, gaps), key=lambda gap: gap.start), range(stop, stop + 1)]:
         if start < (end := min(gap.start, stop)):
             parts.append(port._replace(number=start, size=end - start))

@@ -57,7 +57,8 @@ def queued(
             rival_places.append(request.place)
         elif request.port._replace(affinity=port.affinity) == port:  # the same port, apart from affinity
             replica_places.append(request.place)
-    return wanted._replace(place=min(replica_places, default=max(rival_places, default=-1) + 1))
+    after_rivals = max(rival_places, default=-1) + 1
+    return wanted._replace(place=min(replica_places, default=after_rivals))
 
 
 def _are_of_other_projects(entries: Iterable[InQueue], project: str) -> bool:

@@ -133,28 +133,36 @@ def configuration(
     sections = [section for container in ordered for section in _sections(container)]
     names = _Names(sections)
     servers: dict[_Key, dict[str, Options]] = {}  # of each service, by container address
+    # 1. Collect the objects under their final names. The first definition of a name applies.
     for section in sections:
         container, protocol = section.container, section.protocol
         for kind, name, options in names.renamed(section):
             objects = config.setdefault(protocol, {}).setdefault(kind, {})
             known = objects.setdefault(name, options)
             if kind == "routers" and known != options:
-                if middlewares := [*known.get("middlewares", ()), *options.get("middlewares", ())]:
-                    known["middlewares"] = list(dict.fromkeys(middlewares))
+                _add_middlewares(known, options)
                 if conflicts is not None:
                     conflicts.add(name)
             if "loadbalancer" in options:
                 server = _server(protocol, container, options["loadbalancer"].pop("server", {}))
                 servers.setdefault(_Key(protocol, kind, name), {})[container.address] = server
+    # 2. Give each service its servers.
     for (protocol, kind, name), by_address in servers.items():
         chosen = serving(by_address)
         balancer = config[protocol][kind][name].setdefault("loadbalancer", {})
         balancer.setdefault("servers", []).extend(
             server for address, server in by_address.items() if address in chosen
         )
+    # 3. Let references like ``auth@docker`` find the objects of other containers.
     for kinds in config.values():
         _change_references(kinds, partial(_without_provider, kinds))
     return config
+
+
+def _add_middlewares(router: Options, other: Options) -> None:
+    """Add the middlewares of another replica's definition to a router, in place."""
+    if middlewares := [*router.get("middlewares", ()), *other.get("middlewares", ())]:
+        router["middlewares"] = list(dict.fromkeys(middlewares))
 
 
 class _Names:
@@ -183,11 +191,7 @@ class _Names:
         for section in sections:
             in_project = by_project[section.protocol, section.project].values()
             for kind, name, _ in section.objects():
-                meaning = _meaning(section.kinds, kind, name)
-                if kind == "services" and not meaning:  # its routers may be on other containers
-                    meaning.update(*(_meaning(kinds, kind, name) for kinds in in_project))
-                if kind == "middlewares":
-                    meaning = {_middleware_meaning(name, [section.kinds, *in_project])}
+                meaning = _meaning_in_project(section.kinds, in_project, kind, name)
                 key = _Key(section.protocol, kind, name)
                 own = self._by_container.setdefault(section.identity, {})
                 if key not in own:
@@ -205,7 +209,7 @@ class _Names:
         key = _Key(section.protocol, kind, _PROVIDER_SUFFIX.sub("", reference))
         own = self._by_container.get(section.identity, {}).get(key)
         chosen = own or self._by_project.get(section.project, {}).get(key, key.name)
-        return reference if chosen == key.name else chosen
+        return reference if chosen == key.name else chosen  # an unchanged name keeps its @provider
 
     def _choose(self, key: _Key, container: str, meaning: set[str]) -> str:
         """The final name of an object: an earlier object's name if one meaning contains the other, and
@@ -217,6 +221,16 @@ class _Names:
         name = next(same, unused)
         variants.setdefault(name, set()).update(meaning)
         return name
+
+
+def _meaning_in_project(own: Options, in_project: Collection[Options], kind: str, name: str) -> set[str]:
+    """The meaning of one of a container's ``own`` objects, given the objects of its project's containers."""
+    meaning = _meaning(own, kind, name)
+    if kind == "services" and not meaning:  # its routers may be on other containers
+        meaning.update(*(_meaning(kinds, kind, name) for kinds in in_project))
+    if kind == "middlewares":
+        return {_middleware_meaning(name, [own, *in_project])}
+    return meaning
 
 
 def _meaning(kinds: Options, kind: str, name: str) -> set[str]:
@@ -333,7 +347,9 @@ def _without_option(config: Options, option: NewOption) -> str:
     if kind == "middlewares":
         middlewares = config.setdefault(protocol, {}).setdefault(kind, {})
         name = next((known for known in middlewares if known.lower() == name.lower()), name)
-        if middleware_type not in _NO_RESTRICTIONS or middleware_type not in middlewares.get(name, ()):
+        # Without any known option, the middleware would be left undefined.
+        can_drop_option = middleware_type in _NO_RESTRICTIONS and middleware_type in middlewares.get(name, ())
+        if not can_drop_option:
             middlewares[name] = {"ipallowlist": {"sourcerange": [_NOBODY]}}
             return f"{option}, so the middleware {name} refuses all clients; define it in a Traefik file"
     return str(option)
@@ -358,7 +374,7 @@ def _nested(options: Mapping[Path, object]) -> Any:
         return OFF
     below: dict[str | int, dict[Path, object]] = {}
     spellings: dict[str, str | int] = {}  # Traefik ignores the case of names, and keeps the first spelling
-    for path in sorted(filter(None, options), key=repr):
+    for path in sorted(filter(None, options), key=repr):  # by ``repr``, as paths mix strings and numbers
         name = spellings.setdefault(repr(path[0]).lower(), path[0])
         below.setdefault(name, {})[path[1:]] = options[path]
     if items := sorted(index for index in below if isinstance(index, int)):

@@ -159,19 +159,23 @@ def parse_label(key: str, value: str) -> tuple[Path, str | list[str]]:
         if "**" in node:  # a plugin's options: any further part is valid, and is text
             node = {"**": {}, "": ""}
         else:
-            name = name if "*" in node else name.lower()
-            if "*" not in node and name not in node:
-                raise NewOption(key, (*path, name)) if _may_be_new(name, node, len(path)) else unknown
+            is_option_word = "*" not in node  # otherwise the user chooses this name, and it keeps its case
+            if is_option_word:
+                name = name.lower()
+                if name not in node:
+                    raise NewOption(key, (*path, name)) if _may_be_new(name, node, len(path)) else unknown
             node = node.get("*") or node.get(name, {})
-            node = node.get("[]", {}) if index else node
+            if index:
+                node = node.get("[]", {})
         path += [name, int(index)] if index else [name]
-    if "" not in node:
+    if "" not in node:  # the key ends before an option is complete
         raise unknown
-    pattern, expected = _TYPES[node[""]]
+    type_sign = node[""]
+    pattern, expected = _TYPES[type_sign]
     if not re.fullmatch(pattern, value):
         raise UserError(f"the value of {key} is not {expected}")
-    if node[""] == "!":
+    if type_sign == "!":
         return tuple(path), "true" if value.lower() in ("", "true") else OFF
-    if node[""] == ",":
+    if type_sign == ",":
         return tuple(path), [item.strip() for item in value.split(",")] if value else []
     return tuple(path), value

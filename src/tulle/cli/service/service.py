@@ -42,6 +42,7 @@ WRITTEN_UNITS = Path("/etc/systemd/system")
 _DOCKER_RESPONDER = "tulle-docker.socket"
 """The unit that responds to Docker's calls to tulle's driver while the daemon is not running."""
 _PROGRAM = re.compile(r"^ExecStart=(/usr/bin/env tulle|\S+)", re.MULTILINE)
+"""Finds the first word that a unit executes, or the form that tulle's own unit files have."""
 _LAUNCHER = re.compile(r"^ExecStart=.*?(/\S+) (?:launch|daemon run)\b", re.MULTILINE)
 """Finds the executable in a unit. An administrator may have put a wrapper such as ``nice`` before it."""
 _STOP_PROGRAM = f"ExecStop=-{PACKAGED}"
@@ -288,12 +289,11 @@ def runs_daemon(session: Session) -> bool:
 
 def units_for(program: str) -> dict[str, str]:
     """The systemd units for this executable, by name."""
-    return {
-        unit.name: _PROGRAM.sub(lambda _: f"ExecStart={program}", unit.read_text()).replace(
-            _STOP_PROGRAM, f"ExecStop=-{program}"
-        )
-        for unit in (files("tulle") / "systemd").iterdir()
-    }
+    units = {}
+    for unit in (files("tulle") / "systemd").iterdir():
+        text = _PROGRAM.sub(lambda _: f"ExecStart={program}", unit.read_text())
+        units[unit.name] = text.replace(_STOP_PROGRAM, f"ExecStop=-{program}")
+    return units
 
 
 def _changed_settings(

@@ -91,7 +91,8 @@ def changed_variables(
             words += [_BY_FIELD[field].spelling, ""]
     if words != [word for written in before for word in written.words]:
         result[_OPTIONS] = shlex.join(words)
-    if changes.keys() & (launched := launched_fields(variables)):  # these no longer belong to `weave launch`
+    launched = launched_fields(variables)
+    if changes.keys() & launched:  # the changed options no longer belong to `weave launch`
         result[LAUNCHED] = ",".join(field for field in launched if field not in changes) or None
     return result
 

@@ -56,7 +56,7 @@ def variables_in_use(session: Session) -> dict[str, str] | None:
     except OSError:
         return None
     environment = dict(entry.partition("=")[::2] for entry in entries)
-    return environment if "TULLE_SETTINGS" in environment else None
+    return environment if "TULLE_SETTINGS" in environment else None  # only the service's unit sets that
 
 
 def pending_options(session: Session) -> list[str]:
@@ -69,7 +69,8 @@ def pending_options(session: Session) -> list[str]:
     running = _without_credentials(in_use)
     if running == _without_credentials(variables()):
         return []
-    if not systemctl.properties("EnvironmentFiles").get("EnvironmentFiles", "").startswith(f"{SETTINGS} "):
+    environment_files = systemctl.properties("EnvironmentFiles").get("EnvironmentFiles", "")
+    if not environment_files.startswith(f"{SETTINGS} "):
         return []  # a drop-in's environment file takes precedence
     from tulle.config.options import is_same
 

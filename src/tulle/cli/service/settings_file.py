@@ -14,7 +14,7 @@ from typing import NamedTuple
 
 from tulle.cli.flags import FLAGS
 from tulle.cli.program_name import TULLE
-from tulle.environment_file import IgnoredLine, parse
+from tulle.environment_file import Assignment, IgnoredLine, parse
 from tulle.text import INVISIBLE, is_unexpanded
 
 SETTINGS = Path("/etc/default/tulle")
@@ -110,25 +110,31 @@ def read_settings(data: bytes) -> Settings:
             problem = "it is not UTF-8 text, so systemd ignores the whole file; save it as UTF-8"
             settings.problems.append(Problem(line, problem))
             continue
-        why_ignored = _why_ignored(key)
-        # Only a known name is shown: another word may be a password.
-        value_problem = f"{key}: {entry.problem}" if entry.problem and key in KNOWN else entry.problem
-        if entry.swallows_next and not value_problem:
-            value_problem = f"the value of {key} continues with the next setting; a quotation mark is missing"
-        problem = why_ignored or value_problem or _why_unexpected(key, text)
-        if not problem and settings.variables.get(key, "") not in ("", text):
-            problem = f"{key} is set a second time, and only this one applies; remove one of them"
-        if problem:
-            settings.problems.append(Problem(line, problem))
-        elif reference := why_unexpanded(key, text):  # the literal text may be in use, so `up` must work
-            settings.problems.append(Problem(line, reference, blocks_commands=False))
-        elif is_of_later_version(key):
-            settings.problems.append(_unknown_option(line, key))
-        if not why_ignored:
+        earlier_value = settings.variables.get(key, "")
+        if found := _problem_of_assignment(entry, key, text, earlier_value):
+            settings.problems.append(found)
+        if not _why_ignored(key):
             settings.variables[key] = text
     if not readable:  # systemd ignores the whole file
         settings.variables.clear()
     return settings
+
+
+def _problem_of_assignment(entry: Assignment, key: str, value: str, earlier_value: str) -> Problem | None:
+    """The most important problem with ``key=value``. ``earlier_value``: from an earlier line, or ""."""
+    # Only a known name is shown: another word may be a password.
+    value_problem = f"{key}: {entry.problem}" if entry.problem and key in KNOWN else entry.problem
+    if entry.swallows_next and not value_problem:
+        value_problem = f"the value of {key} continues with the next setting; a quotation mark is missing"
+    if text := _why_ignored(key) or value_problem or _why_unexpected(key, value):
+        return Problem(entry.line, text)
+    if earlier_value not in ("", value):
+        return Problem(
+            entry.line, f"{key} is set a second time, and only this one applies; remove one of them"
+        )
+    if text := why_unexpanded(key, value):  # the literal text may be in use, so `up` must work
+        return Problem(entry.line, text, blocks_commands=False)
+    return _unknown_option(entry.line, key) if is_of_later_version(key) else None
 
 
 def _problem_of_ignored_line(line: int, content: bytes) -> Problem:
@@ -196,7 +202,8 @@ def _misspelt(key: str) -> str:
     prefix, _, rest = upper.partition("_")
     has_prefix = bool(difflib.get_close_matches(prefix, ("TULLE", "WEAVE"), 1, 0.8))
     meant = f"TULLE_{rest if has_prefix else upper}"
-    if upper in _STANDARD or not (has_prefix or meant in KNOWN or "PASS" in upper or "TULLE" in upper):
+    seems_meant_for_tulle = has_prefix or meant in KNOWN or "PASS" in upper or "TULLE" in upper
+    if upper in _STANDARD or not seems_meant_for_tulle:
         return ""
     close = difflib.get_close_matches(meant, KNOWN, 1, 0.3)
     return f"there is no setting {key}" + (f"; did you mean {close[0]}?" if close else "")

@@ -49,7 +49,7 @@ def completed(
     own = current_options(settings)
     # The host keeps its own port limits. It keeps its own domain too if the peer runs Weave Net, because the
     # cluster's domain is then only assumed.
-    is_weave_net = WEAVE_NAMES.keys() <= learned.keys()
+    is_weave_net = WEAVE_NAMES.keys() <= learned.keys()  # ``_options_in`` adds these only for Weave Net
     kept = (*PORT_LIMITS, "dns_domain") if is_weave_net else PORT_LIMITS
 
     def is_needed(field: str, value: str) -> bool:
@@ -118,7 +118,8 @@ def _ask(peers: Sequence[str], port: int, credentials: Credentials, insist: bool
                 refusals.append(f"{peer}: {error}")
             except OSError as error:
                 failures.append(f"{peer}: {(error.strerror or str(error)).lower()}")
-        if insist and not (failures or credentials.invitation):
+        all_have_refused = not failures
+        if insist and all_have_refused and not credentials.invitation:
             raise not_admitted("; ".join(refusals))
         if refusals or not insist:
             return {}

@@ -77,7 +77,7 @@ def add_password(ctx: click.Context, flags: dict[str, Any], settings: str, foreg
         for name in (variable, f"{variable}_FILE"):  # click ignores empty variables
             if name in os.environ:
                 raise click.UsageError(f"{name}: the password is empty; set one, or unset the variable", ctx)
-    if "password" in flags and is_new_host(session):
+    if "password" in flags and is_new_host(session):  # refuse an unexpanded ${NAME} or $(COMMAND)
         without_file = f"{settings}: {variable}" if settings else "the password's option"
         origin = repr(file) if file else without_file
         checked(partial(refuse_reference, origin=origin), str(flags["password"]), ctx)
@@ -92,22 +92,21 @@ def _report_lost_settings(ctx: click.Context, session: Session, flags: dict[str,
     """
     encrypted = bool({"password", "invitation"} & flags.keys())
     variable = variable_of(session.personality)
-    for name in () if encrypted else os.environ:
-        if _OTHER_PASSWORD.match(name):
+    for name in os.environ:
+        if not encrypted and _OTHER_PASSWORD.match(name):
             raise click.UsageError(
                 f"{name} has no effect, and there is no other password; set {variable}", ctx
             )
     if path:
         data = _content(path)
         knows_peers = {"peers", "resume"} & flags.keys() or os.path.exists(f"{session.state_dir}/tulle.db")
-        for what, wanted, is_present in (
-            ("password is", PASSWORD, encrypted),
-            ("peers are", PEERS, knows_peers),
-        ):
-            if not is_present and (reason := lost(data, wanted)):
-                raise click.UsageError(f"the {what} not set: {path}: {reason}", ctx)
+        if not encrypted and (reason := lost(data, PASSWORD)):
+            raise click.UsageError(f"the password is not set: {path}: {reason}", ctx)
+        if not knows_peers and (reason := lost(data, PEERS)):
+            raise click.UsageError(f"the peers are not set: {path}: {reason}", ctx)
         _pass_on(flags, [f"{path}: {problem}" for problem in read_settings(data).problems])
         return
+    # Without a file, the only visible mistake is a value like $OTHER, which nothing has expanded.
     references = (why_unexpanded(name, os.environ[name]) for name in sorted(KNOWN & os.environ.keys()))
     _pass_on(flags, list(filter(None, references)))
     # This daemon does not use the settings file. If the service has a password there, do not let an

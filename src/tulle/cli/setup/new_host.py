@@ -101,7 +101,8 @@ def _with_names(session: Session, shared: Mapping[str, str | None]) -> dict[str,
     """
     own = current_options(service_settings.effective_variables() if service.manages(session) else os.environ)
     options = {**names_for_domain(shared.get("dns_domain") or own.get("dns_domain")), **shared}
-    options = {field: value for field, value in options.items() if field not in WEAVE_NAMES.keys() & own}
+    set_by_user = WEAVE_NAMES.keys() & own
+    options = {field: value for field, value in options.items() if field not in set_by_user}
     names = {field: str(options[field]) for field in options.keys() & WEAVE_NAMES.keys()}
     if names:  # the cleanup after a failure reads the bridge's name from the session
         session.service_flags = {**(session.service_flags or {}), **names}

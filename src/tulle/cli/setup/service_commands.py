@@ -40,7 +40,7 @@ def up(session: Session, as_json: bool) -> None:
             "the service tulle is already running; `tulle status` shows its state", as_json, modified=False
         )
         return
-    service.install(session, (), None, {})
+    service.install(session, peers=(), invitation=None, shared={})
     _print_running(session, as_json)
 
 

@@ -113,7 +113,7 @@ def _set(ctx: click.Context, /, unset: tuple[str, ...], no_cni: bool, as_json: b
     service.check_selected(session)
     if no_cni and given["cni"]:
         raise click.UsageError("give either --cni or --no-cni, not both")
-    changes: dict[str, Value | None] = dict.fromkeys(map(_field, split_list(unset)))
+    changes: dict[str, Value | None] = dict.fromkeys(map(_field, split_list(unset)))  # each with None
     if no_cni or "cni" in changes:
         changes["cni"] = "0"  # if it were only unset, the daemon would keep the installed CNI networks
     # Make paths absolute, because the service has another working directory.
@@ -203,8 +203,10 @@ def _changes_nothing(changes: Mapping[str, Value | None], variables: Mapping[str
     if changes.keys() & _unknown_options(variables).keys():
         return False  # the daemon reports the unknown option as a problem until it restarts
     changes = {field: value for field, value in changes.items() if field in _FIELDS}
-    if any((field in options) != (changes[field] is not None) for field in changes.keys() & set(INHERITED)):
-        return False  # an inherited option is newly set or unset, and only the daemon knows its default
+    for field in changes.keys() & set(INHERITED):
+        was_set, will_be_set = field in options, changes[field] is not None
+        if was_set != will_be_set:
+            return False  # while unset, it has the cluster's value, which only the daemon knows
     return all(is_same(field, options.get(field), value) for field, value in changes.items())
 
 

@@ -57,16 +57,13 @@ def launch_service(session: Session, flags: Mapping[str, Any], options: LaunchOp
     wanted = {field: _as_setting(field, flags[field], options) for field in flags.keys() & _FIELDS}
     if "http_addr" in flags or "proxy_listen" in flags:  # Weave Net needs no option to open these
         wanted["insecure_listeners"] = "1"
-    sets_password = "password" in (*wanted, *launched_fields(before))
-    # A launch cannot change the password of a running host. It can only confirm the daemon's password file.
+    sets_password = "password" in wanted or "password" in launched_fields(before)
     if is_running and sets_password and wanted.get("password") != stored.get("password"):
-        if wanted.pop("password", None) is not None:
+        # A launch cannot change the password of a running host, so it is only checked, and not stored.
+        new_password = wanted.pop("password", None)
+        if new_password is not None:
             require_same_cluster(session, {}, password=options.password)
-        if "password" in stored and not path_exists(Path(session.state_dir, "password")):
-            raise UserError(
-                f"this host is in a cluster with another password, which is in {SETTINGS}; launch with that"
-                " password, or run `weave reset` first to leave the cluster"
-            )
+        _require_password_file(session, stored)
     changes = _changes(stored, launched_fields(before), wanted)
     if not is_running:
         changes = {**_first_settings(session, stored), **changes}
@@ -81,12 +78,21 @@ def launch_service(session: Session, flags: Mapping[str, Any], options: LaunchOp
         inform("weave is running already")
         return False
     with despite_hangup(), interruptible():
-        _start(session, before, variables, at_boot or (is_running and systemctl.is_enabled()))
+        _start(session, before, variables, at_boot=at_boot or (is_running and systemctl.is_enabled()))
     connect_forgotten(session.client, options.peers)
     for warning in session.client.get_json("report")["Warnings"]:
         note(f"warning: {warning}")
     inform("weave is running as the service tulle; `tulle logs` shows its log")
     return True
+
+
+def _require_password_file(session: Session, stored: Mapping[str, Value]) -> None:
+    """Raise UserError if the settings have the only copy of the password, which this launch contradicts."""
+    if "password" in stored and not path_exists(Path(session.state_dir, "password")):
+        raise UserError(
+            f"this host is in a cluster with another password, which is in {SETTINGS}; launch with that"
+            " password, or run `weave reset` first to leave the cluster"
+        )
 
 
 def _options(variables: Mapping[str, str]) -> dict[str, Value]:
@@ -117,7 +123,7 @@ def _changes(
     the settings of this launch.
     """
     replaced = {*launched, *(other for field in wanted for other in _EXCLUDED_BY.get(field, ()))}
-    removed: dict[str, Value | None] = dict.fromkeys(replaced & stored.keys() - wanted.keys())
+    removed: dict[str, Value | None] = dict.fromkeys(replaced & (stored.keys() - wanted.keys()))
     return removed | {
         field: value
         for field, value in wanted.items()
@@ -143,7 +149,8 @@ def _start(
     was_enabled, was_active = systemctl.is_enabled(), systemctl.is_active()
     try:
         service_settings.change_settings(variables)
-        service.install(session, (), None, {}, unauthenticated=not service_settings.has_credentials())
+        unauthenticated = not service_settings.has_credentials()
+        service.install(session, peers=(), invitation=None, shared={}, unauthenticated=unauthenticated)
         if not at_boot:
             systemctl.set_enabled(False)
     except BaseException:

@@ -38,8 +38,10 @@ commands in a loop must not use that limit up, even together with scrapes of the
 IDLE_TIMEOUT = 10.0
 """Seconds for which other hosts are queried after the last request of a page."""
 
-MIN_ROUND, PAUSE = 2.0, 0.1
-"""For the map: the minimum seconds for a round, and the seconds between two of its requests."""
+MIN_ROUND = 2.0
+"""The minimum seconds for a round for the map."""
+PAUSE = 0.1
+"""Seconds between two requests of such a round."""
 
 FIRST_PAUSE = 0.01
 """Seconds between two requests in the first round, so that a newly opened map fills quickly."""
@@ -75,7 +77,7 @@ class HostViews:
         self._views: dict[PeerName, HostView | str] = {}  # a string says why a host has no view
         self._in_use_until = 0.0
         self._is_polling = False
-        self._response: HostView | None = None
+        self._response: HostView | None = None  # this host's view with traffic, cached for other hosts' maps
         self._response_until = 0.0
         rpc.serve(SUBJECT, self._respond)
 
@@ -107,10 +109,11 @@ class HostViews:
         return await asyncio.shield(self._next_rounds[timeout])
 
     async def _round(self, timeout: float) -> Views:
-        start = self._rounds.ready_at(now := time.monotonic())
+        now = time.monotonic()
+        start = self._rounds.ready_at(now)
         self._rounds.spend(now, 1)
         await asyncio.sleep(start - now)
-        del self._next_rounds[timeout]
+        del self._next_rounds[timeout]  # the round starts, so later callers need a new one
         limit = asyncio.Semaphore(MAX_CONCURRENT)
 
         async def query(peer: PeerName) -> HostView | str:
@@ -156,7 +159,7 @@ class HostViews:
                 host_view(report), problem_reports=report.problems, clock=time.time()
             )
         if self._response is None or time.monotonic() >= self._response_until:
-            traffic = (await self._traffic.measure(False)).hosts[0]
+            traffic = (await self._traffic.measure(everywhere=False)).hosts[0]
             before = time.thread_time()
             self._response = with_traffic(host_view(await self._report()), traffic)
             lifetime = (time.thread_time() - before) / CPU_SHARE

@@ -41,7 +41,9 @@ def unintended_replicas(
         return []
     # Without a container_name, Compose calls a container PROJECT-SERVICE-NUMBER.
     parts = (re.escape(labels.project), re.escape(labels.service), r"\d+\Z")
-    if not re.search("[-_]".join(parts), container.name, re.IGNORECASE):
+    has_default_name = re.search("[-_]".join(parts), container.name, re.IGNORECASE)
+    # ``evidence``: why it looks like a single instance. ``names``: what a copy on another host is called.
+    if not has_default_name:
         evidence, names = "a container_name", [container.name]
     elif storage := [mount.volume or mount.path for mount in container.data or ()]:
         evidence = f"{_describe(storage[0])}, of which each host has its own"

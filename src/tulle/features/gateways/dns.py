@@ -39,10 +39,12 @@ log = logging.getLogger(__name__)
 
 MAX_PENDING = 256
 """The limit of other hosts' queries that a gateway forwards concurrently. Each needs a socket."""
-RESTART_TIMEOUT, _PAUSE = 4.0, 0.1
-"""Seconds for which a query waits while no gateway has a daemon, and between two checks meanwhile. The wait
-outlasts a restart of the daemon, and ends before glibc retries the query.
+RESTART_TIMEOUT = 4.0
+"""Seconds for which a query waits while no gateway has a daemon. The wait outlasts a restart of the daemon,
+and ends before glibc retries the query.
 """
+_PAUSE = 0.1  # seconds between two checks during that wait
+_SWARM_TASKS = b"\5tasks"  # the first label of ``tasks.SERVICE``, in DNS wire format
 REPORTED_FOR = 600.0
 """Seconds for which ``status`` shows a failed lookup, unless a later one succeeds."""
 _RESOLVED_SERVERS = Path("/run/systemd/resolve/resolv.conf")
@@ -74,7 +76,8 @@ class GatewayDns:
         self._resolved = ResolvConfFile(_RESOLVED_SERVERS)
         self._networks: Collection[str] = ()  # the networks with an internet gateway, as of ``update``
         self._error, self._failed_at = "", 0.0  # of the last relayed query
-        upstream.gateway, redirects.scope.needs_daemon = self, self._needs_daemon
+        upstream.gateway = self
+        redirects.scope.needs_daemon = self._needs_daemon
         core.rpc.serve(SUBJECT, self._serve, asyncio.Semaphore(MAX_PENDING))
 
     def update(self) -> None:
@@ -115,6 +118,7 @@ class GatewayDns:
         if all(endpoint.engine == DOCKER for endpoint in self._endpoints.beside(container)):
             return False
         # ``ALWAYS``, the local resolvers of Docker and tulle, are among the resolvers of every container.
+        # Any further resolver needs the relay only if it is one of the host's servers.
         return resolvers == ALWAYS or any(map(self._is_hosts_server, resolvers - ALWAYS))
 
     async def forward(
@@ -127,20 +131,22 @@ class GatewayDns:
         """
         if server == DOCKER_RESOLVER:
             if self._is_dockers_name(client, query):
-                return None
+                return None  # only Docker can answer
         elif server is not None and not self._is_hosts_server(server):
             return None  # the user chose this server, and the container's routes apply to it
         hosts: Sequence[PeerName] | None = None
         try:
-            if (hosts := await self._gateway_hosts(client.container)) is None:
+            hosts = await self._gateway_hosts(client.container)
+            if hosts is None:
                 return None
-            reply, self._error = await self._ask(hosts, Query(query, tcp)), ""
+            reply = await self._ask(hosts, Query(query, tcp))
+            self._error = ""
         except (UserError, OSError) as error:
             log.debug("the internet gateway has not resolved a name: %s", error)
             if hosts is not None:  # otherwise the error is about the container, which has usually exited
                 self._error, self._failed_at = str(error), time.monotonic()
-            reply = b""
-        if reply is None:
+            return bare_error(query, dns.rcode.SERVFAIL)
+        if reply is None:  # this host is the gateway
             return None
         return answer_to(query, reply) if len(reply) >= HEADER else bare_error(query, dns.rcode.SERVFAIL)
 
@@ -171,6 +177,7 @@ class GatewayDns:
         return await self._core.rpc.call(host.id, SUBJECT, query)
 
     def _with_daemon(self, hosts: Sequence[PeerName]) -> Host | None:
+        """The first of these hosts that can serve an RPC. A Weave Net peer cannot, and has no version."""
         for host in map(self._hosts.__getitem__, hosts):
             if host.id == self._hosts.me or (self._hosts.is_connected(host.id) and host.version):
                 return host
@@ -183,7 +190,10 @@ class GatewayDns:
         return server in ALWAYS or (not server.is_loopback and server in listed)
 
     def _is_dockers_name(self, client: Endpoint, query: bytes) -> bool:
-        """Whether the name may belong to a container on a Docker bridge, or to a Swarm service."""
+        """Whether the name may belong to a container on a Docker bridge, or to a Swarm service.
+
+        Docker answers for NAME and NAME.NETWORK. Outside Swarm, tulle has the names on its own networks.
+        """
         if is_single_label(query):
             return True
         name, is_swarm = question_name(query), self._core.options.plugin_v2
@@ -191,7 +201,7 @@ class GatewayDns:
         networks = set(container.networks if container is not None else ())
         if not is_swarm:
             networks -= {endpoint.network.name for endpoint in self._endpoints.beside(client.container)}
-        elif name.startswith(b"\5tasks"):
+        elif name.startswith(_SWARM_TASKS):
             return True
         return any(name.endswith(_wire(network)) for network in networks) or any(
             name == _wire(bridged) for bridged in self._core.dns_views.bridged_names(client)
@@ -203,7 +213,7 @@ class GatewayDns:
         try:
             reply = await self._upstream.forward(query.message, query.tcp)
         except Refused as refused:
-            return refused.reply or b""
+            return refused.reply or b""  # the other host turns an empty reply into SERVFAIL
         if self._upstream.is_silent:  # the reply is a SERVFAIL, which would not tell the other host why
             servers, host = ", ".join(self._upstream.servers()), self._hosts[self._hosts.me].label
             raise UserError(f"the DNS servers of {host} ({servers or 'none'}) do not answer", 503)

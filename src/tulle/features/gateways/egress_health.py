@@ -4,9 +4,10 @@ A check pings the gateway's check address or, without one, probes the next hop (
 The result is gossiped to all hosts (``gateway_reports``), but only after ``RESULT_THRESHOLD`` equal results
 in a row, so that one lost packet causes no failover.
 
-A host notices a lost VPN by its missing route. The VPN may also fail to return after a reboot, so the state
-file has the rank of the best route to each subnet. A restart of only the daemon forgets these ranks, which is
-how a user accepts a worse route.
+A gateway host may reach its subnet through a VPN. If that VPN is lost, packets would take a worse route, such
+as the default route. So the check remembers the *rank* of the best route that it has seen to each subnet, and
+fails while the route ranks lower. The ranks are stored, because the VPN may also fail to return after a
+reboot. A restart of only the daemon forgets them, which is how a user accepts a worse route.
 """
 
 import asyncio

@@ -40,9 +40,11 @@ class Health(IntEnum):
 class _State(msgspec.Struct):
     """The choice for one gateway.
 
-    ``ready_at``: the time from which each host may replace the ``active`` host. A host that was never
-    reachable has no entry, and need not wait when it appears. The time is infinite while a host is lost, and
-    becomes ``FAILBACK_DELAY`` from its return.
+    ``ready_at`` has the time from which each host may replace the ``active`` host:
+
+    - no entry while the host has never been reachable, and then the time at which it appeared;
+    - infinite while it is unreachable again;
+    - ``FAILBACK_DELAY`` after its return.
     """
 
     active: PeerName | None = None
@@ -88,7 +90,7 @@ class Failover:
             healthiest = [host for host, health in hosts.items() if health is best]
             ready = (host for host in healthiest if host == state.active or state.ready_at[host] <= now)
             state.active = next(ready, healthiest[0])
-        elif state.active not in hosts:
+        elif state.active not in hosts:  # all are unreachable, and the last choice is no candidate any more
             state.active = None
         return state.active
 

@@ -134,7 +134,7 @@ class VpnClients:
                 client = client.signed(members.own)
                 self._node.settings.add(client.digest(ID_SIZE), client)
             finally:
-                self._release_unused()
+                self._release_unused()  # the new address too, if the client was not added
         await self._runner.saved()
         return NewClient(
             address=str(address.ip),
@@ -188,7 +188,7 @@ class VpnClients:
         A client with the WireGuard key of a host is ignored, because it would replace that host's tunnel.
         """
         members, clients = self._node.members, self._node.settings.of_kind(Client)
-        if members is None or not clients or members.own.public not in members.view.present:
+        if members is None or not clients or not _is_member(members):
             return []
         taken = _keys_of_hosts(members)
         added = [
@@ -202,6 +202,7 @@ class VpnClients:
         """Whether a client's address is in its network; otherwise it could hijack other traffic."""
         network = self.network_of(client)
         whole = None if network is None else subnet_of(self._node, network)
+        # Without a known subnet, there is nothing to compare with.
         return whole is None or client.interface.network.subnet_of(whole)
 
     def network_of(self, client: Client) -> Network | None:
@@ -213,12 +214,13 @@ class VpnClients:
     def reconcile(self) -> None:
         """Remove the clients of former members, and hold the addresses of those that this host added."""
         members = self._node.members
-        if members is None or members.own.public not in members.view.present or self._changing.locked():
+        if members is None or not _is_member(members) or self._changing.locked():
             return
         former, mono = members.view.sets.known - members.view.present, now().mono
         self._non_member_since = {key: self._non_member_since.get(key, mono) for key in former}
         for client in self._node.settings.of_kind(Client):
-            if mono > self._non_member_since.get(client.added_by, mono) + DELETION_DELAY:
+            left_at = self._non_member_since.get(client.added_by)
+            if left_at is not None and mono > left_at + DELETION_DELAY:
                 log.warning("the client %s was removed with the host that added it", client.name)
                 self._node.settings.remove(client)
             elif client.added_by == members.own.public:
@@ -244,7 +246,7 @@ class VpnClients:
     def reports(self) -> list[ClientReport]:
         clients = self.all()
         names = Counter(client.name for client in clients)
-        return [self._report(client, names[client.name] - 1) for client in clients]
+        return [self._report(client, same_named=names[client.name] - 1) for client in clients]
 
     def _report(self, client: Client, same_named: int) -> ClientReport:
         members, network = self._node.members, self.network_of(client)
@@ -296,11 +298,16 @@ class VpnClients:
 
     def _why_refused(self, client: Client) -> str:
         members = self._node.members
-        if members is None or members.own.public not in members.view.present:
+        if members is None or not _is_member(members):
             return "this host is no member of an encrypted cluster, and admits no client until it is"
         if client.added_by not in members.view.present:
             return f"it has no access, as the host that added it is no member; {_add_again(client)}"
         return f"it has no access, as its key is a host's or its address is foreign; {_add_again(client)}"
+
+
+def _is_member(members: MembersChannel) -> bool:
+    """Whether this host's own key is among the keys of the current members."""
+    return members.own.public in members.view.present
 
 
 def _add_again(client: Client) -> str:

@@ -43,6 +43,8 @@ class _Activity(NamedTuple):
 
 
 class VpnPresence:
+    """Call ``admit`` and ``route_to`` periodically: they also notice which clients are connected."""
+
     def __init__(
         self, node: Node, hosts: GatewayHosts, reports: GatewayReports, tunnels: ClientTunnels
     ) -> None:
@@ -107,8 +109,9 @@ class VpnPresence:
         which could not report that if its daemon was down.
         """
         mono, me, reported = now().mono, self._hosts.me, self._reports.about(client.holder)
-        if self._activity is None:
+        if self._activity is None:  # the first check: the counters may be old
             return _Activity(peer, mono)
+        # A new client is compared with a peer that has received nothing yet.
         before = self._activity.get(client.key) or _Activity(Peer(peer.key, peer.address, None), mono)
         is_here = reported is not None and (reported.host, reported.problem) == (me, "")
         if peer.received != before.peer.received:
@@ -141,6 +144,8 @@ class VpnPresence:
         """
         if report is not None and report.host in client.hosts:
             found = self._hosts.id_of(PeerName(report.host))
+        elif before == NOBODY:
+            found = self._hosts.id_of(PeerName(client.hosts[0]))
         else:
-            found = self._hosts.id_of(PeerName(client.hosts[0])) if before == NOBODY else None
-        return before if found is None else found
+            return before
+        return before if found is None else found  # None: that host's short id is not known

@@ -20,7 +20,7 @@ import random
 import socket
 import ssl
 from collections.abc import AsyncIterator, Callable, Mapping, Set
-from contextlib import asynccontextmanager, suppress
+from contextlib import asynccontextmanager
 from pathlib import Path
 
 import aiohttp
@@ -44,7 +44,8 @@ STABLE = 5.0
 """Seconds. A watch that lasts this long is considered to work, and resets the pause to ``FIRST_PAUSE``."""
 _MAX_SHORT_WATCHES = 3
 """If more watches in a row end before ``STABLE``, that is reported, even if none ends with an error."""
-_MAX_RETRY_AFTER, _MAX_RETRIES = 60.0, 3
+_MAX_RETRY_AFTER = 60.0  # seconds; a longer ``Retry-After`` is shortened
+_MAX_RETRIES = 3  # of a throttled request
 _KEEPALIVE = 2.0
 """Seconds for which an idle connection is reused. It may die unnoticed, as after an address change."""
 _PROBE_INTERVAL, _MAX_PROBES = 5, 3
@@ -56,6 +57,7 @@ MAX_SILENCE = 90
 """Seconds. Bookmarks arrive every minute, so a silent watch is probably dead."""
 _WATCH_TIMEOUT = aiohttp.ClientTimeout(connect=5, sock_read=MAX_SILENCE)
 FORBIDDEN, NOT_FOUND, CONFLICT, EXPIRED, THROTTLED = 403, 404, 409, 410, 429
+"""HTTP statuses. ``EXPIRED``: the server no longer has the changes since the requested version."""
 
 
 class ApiError(UserError):
@@ -161,9 +163,10 @@ class Client:
                     page = msgspec.json.decode(await response.read(), type=_Envelope)
                     items = [msgspec.json.decode(item, type=kind) for item in page.items or ()]
             except ApiError as error:
-                if error.code != THROTTLED or "continue" not in paging:
+                is_first_page = "continue" not in paging
+                if error.code != THROTTLED or is_first_page:
                     raise
-                continue  # starting again would only add load
+                continue  # retry this page: the caller would list from the start, and only add load
             yield items, page.metadata.resource_version
             if not page.metadata.next_page:
                 return
@@ -329,7 +332,8 @@ class Watch[T: Object]:
         """Why changes do not arrive, or "". After several short watches, a failure is reported until a watch
         has become stable.
         """
-        is_recovered = self.is_current and (self._short_watches < 2 or self._is_stable())
+        is_flapping = self._short_watches >= 2
+        is_recovered = self.is_current and (not is_flapping or self._is_stable())
         return "" if is_recovered else self._failure
 
     def list_again(self) -> None:
@@ -347,12 +351,13 @@ class Watch[T: Object]:
         pause = FIRST_PAUSE
         while True:
             failure = await self._attempt()
-            had_connected = self.is_current
+            had_connected = self.is_current  # whether the server has accepted this attempt's watch
             if self._is_stable():
                 pause, self._short_watches, self._failure = FIRST_PAUSE, 0, ""
             else:
                 pause = min(2 * pause, MAX_PAUSE)
-                self._short_watches += had_connected
+                if had_connected:
+                    self._short_watches += 1
             if had_connected and self._short_watches > _MAX_SHORT_WATCHES:
                 failure = failure or "the API server ends each watch immediately"
             if failure and not self._failure:
@@ -369,19 +374,15 @@ class Watch[T: Object]:
                 await self._forget_version_if_restored()
             if not self._version:
                 await self._list()
-            with suppress(TimeoutError):
-                async with asyncio.timeout(None) as self._interruption:
-                    await self._follow()
-                return ""
-            self._version = ""  # ``list_again`` has cleared it too, but a later event may have set it
-        except ApiError as error:
-            if isinstance(error, WatchError):
-                must_list, is_routine = error.code != THROTTLED, error.code == EXPIRED
-            else:  # a connection that breaks while the watch runs is routine
-                must_list, is_routine = error.code == EXPIRED, self.is_current
-            if must_list:
+            await self._follow_until_interrupted()
+        except WatchError as error:  # events may be lost, unless the server has only throttled the watch
+            if error.code != THROTTLED:
                 self._version = ""
-            return "" if is_routine else str(error)
+            return "" if error.code == EXPIRED else str(error)
+        except ApiError as error:  # a request was refused, or its connection has failed
+            if error.code == EXPIRED:
+                self._version = ""
+            return "" if self.is_current else str(error)  # it is routine that a running watch breaks
         except Exception as error:  # if ``run`` ended, the policies would become stale without notice
             log_error(f"{self._path} cannot be followed", error)
             self._version = ""
@@ -389,6 +390,14 @@ class Watch[T: Object]:
         finally:
             self._interruption = None
         return ""
+
+    async def _follow_until_interrupted(self) -> None:
+        """Follow one watch until it ends, or until ``list_again`` interrupts it."""
+        try:
+            async with asyncio.timeout(None) as self._interruption:
+                await self._follow()
+        except TimeoutError:
+            self._version = ""  # ``list_again`` has cleared it too, but a later event may have set it
 
     def _is_stable(self) -> bool:
         return asyncio.get_running_loop().time() - self._connected_at >= STABLE

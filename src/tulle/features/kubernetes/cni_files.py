@@ -30,9 +30,10 @@ _IN_IMAGE = Path("/usr/share/tulle/cni")
 """The plugins in tulle's image: ``portmap`` for hostPort, and ``loopback``, which containerd always calls."""
 _PLUGINS, NETWORKS = Path("/opt/cni/bin"), Path("/etc/cni/net.d")
 _TULLE_NETWORK, _WEAVE_NETWORK = "99-tulle.conflist", "10-weave.conflist"
-_BEFORE_FLANNEL = "05-tulle.conflist"
+_BEFORE_FLANNEL = "05-tulle.conflist"  # see ``take_precedence``
 _HOST = Path("/host")
 _MULTUS = re.compile(r"multus(-shim)?\Z")
+"""Multus is a CNI plugin that delegates to other networks, of which tulle may be one."""
 _CHECK_DISK = "make sure that its file system is writable and not full"
 MAX_UNCALLED = 120.0
 """Seconds for which a pod may wait before a runtime that never calls the plugin is reported."""
@@ -57,8 +58,8 @@ class NodePlugins:
         configured = containerd_config.plugin_directories(_HOST)  # as paths on the node
         package_directory = _HOST / OF_PACKAGE  # where tulle's package puts the plugin
         directories = [_PLUGINS]  # where this pod installs plugins
-        is_mounted = package_directory.parent.is_dir()
-        if is_mounted and f"/{OF_PACKAGE}" in configured and (program := compiled("plugin")):
+        is_mounted, is_configured = package_directory.parent.is_dir(), f"/{OF_PACKAGE}" in configured
+        if is_mounted and is_configured and (program := compiled("plugin")):
             directories.append(package_directory)
             self._files.change(package_directory / "tulle", program, 0o755)
         for plugin in _IN_IMAGE.glob("*"):
@@ -81,7 +82,9 @@ class NodePlugins:
         if not network_files():
             return f"no pod starts here, because {NETWORKS / _TULLE_NETWORK} is missing; {_CHECK_DISK}"
         chain = active_chain()
-        for plugin in chain.plugins if chain.calls_tulle and self._sees_all_plugins else ():
+        if not (chain.calls_tulle and self._sees_all_plugins):
+            return ""
+        for plugin in chain.plugins:
             if on_node := self._missing(plugin["type"]):
                 return (
                     f"no pod starts here, because {chain.file} calls the plugin {on_node}, which is missing"

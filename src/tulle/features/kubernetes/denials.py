@@ -10,7 +10,7 @@ from tulle.resources.network_policy.ruleset import Address, Ruleset, pod_number
 
 MAX_FORMER_PODS = 4096
 _WITH_PORTS = {6: "tcp", 17: "udp", 132: "sctp"}
-_ICMP = 1, 58
+_ICMP = 1, 58  # the IP protocol numbers of ICMP and ICMPv6
 
 
 class Denials:
@@ -31,8 +31,9 @@ class Denials:
         for address, pod in released.items():
             self._former.pop(address, None)
             self._former[address] = pod, time.monotonic()
-        for address in list(self._former)[:-MAX_FORMER_PODS] if released else ():
-            del self._former[address]
+        if released:
+            for oldest in list(self._former)[:-MAX_FORMER_PODS]:
+                del self._former[oldest]
 
     def describe(
         self, flows: Iterable[DeniedFlow], ruleset: Ruleset, query: DeniedQuery

@@ -82,8 +82,8 @@ class Kubernetes(Feature):
             raise UserError(f"a Kubernetes node needs eBPF: {core.kernel.path.reason}")
         self._core, self._client = core, Client.in_cluster()
         self._nodes = Nodes(core, self._client)  # finds the other nodes, and connects to them
-        self._unreached = UnreachedNodes(core, self._nodes)
-        self._range = PodRange(core, self._client, self._nodes)
+        self._unreached = UnreachedNodes(core, self._nodes)  # dials their fallback addresses
+        self._range = PodRange(core, self._client, self._nodes)  # creates and changes the pod range
         self._secret = PasswordSecret(core, self._client)
         self._api_server = ApiEndpoints(self._client, core.kernel.firewall)
         self._watches: list[Watch[Any]] = [*self._nodes.watches, self._secret.watch, self._api_server.watch]
@@ -105,17 +105,17 @@ class Kubernetes(Feature):
         if options.nodes_behind_nat:
             self._routing = NodeRouting(core, self._api_server, self._nodes)
         for watch in self._watches:
-            watch.on_restore = self._list_again
+            watch.on_restore = self._list_again  # a restore of etcd makes all watches stale
         self._migration = Migration(core, self._nodes, self._policies)  # for a migration from flannel
         self._pods = Pods(
             core,
             self._policies,
-            lambda: self._nodes.is_announced,
-            lambda: self._range.may_change,
-            self._list_again,
-            self._migration.address_pool,
+            is_announced=lambda: self._nodes.is_announced,
+            range_may_change=lambda: self._range.may_change,
+            list_again=self._list_again,
+            pool=self._migration.address_pool,
         )
-        self._runtime = Runtime(core, self._policies.local_pods if self._policies else tuple)
+        self._runtime = Runtime(core, self._policies.local_pods if self._policies else lambda: ())
         core.rpc.serve(requests.POLICY, self._policy_verdict)
         core.rpc.serve(requests.HOST_NETWORK, self._node_of_host_network_pod)
         core.rpc.serve(requests.SERVICE, self._local_api_server)
@@ -212,7 +212,8 @@ class Kubernetes(Feature):
         if reason := next((watch.problem for watch in self._watches if watch.problem), ""):
             facts = f"{reason}. Running pods keep their network and policies; new pods have to wait"
             found.append(Problem(Code.KUBE_API_UNAVAILABLE, facts))
-        if any(not gateway.network for gateway in self._core.runner.node.settings.of_kind(Gateway)):
+        gateways = self._core.runner.node.settings.of_kind(Gateway)
+        if any(not gateway.network for gateway in gateways):  # for the shared network, which the pods are on
             facts = f"{_NOT_FOR_PODS['POST /gateways']}; only containers on other hosts use them"
             found.append(Problem(Code.GATEWAY_BYPASSED, facts))
         return found + (self._policies.problems() if self._policies is not None else [])
@@ -231,6 +232,7 @@ class Kubernetes(Feature):
         return msgspec.structs.replace(report, denied_packets=denied, problems=[*report.problems, *blocked])
 
     def _private_targets(self) -> dict[str, str]:
+        """The InternalIPs that NAT hides from this node, as ADDRESS:PORT, each with its node's name."""
         mesh = self._core.runner.node.mesh
         return behind_nat.private_targets(self._nodes.connected(), mesh.target_views(), mesh.peers().values())
 
@@ -265,7 +267,10 @@ class Kubernetes(Feature):
     async def _local_api_server(self, _: None) -> tuple[str, int, bool] | None:
         """For ``tulle trace``: the address and port of this node's API server, and whether it is blocked."""
         found = await asyncio.to_thread(self._api_server.local)
-        return found and (str(found[0]), found[1], bool(await asyncio.to_thread(self._api_server.problems)))
+        if found is None:
+            return None
+        address, port = found
+        return str(address), port, bool(await asyncio.to_thread(self._api_server.problems))
 
     async def _denied(self, query: DeniedQuery) -> list[DeniedConnection]:
         """For ``tulle policy ls``: the connections that this node's policies have dropped."""

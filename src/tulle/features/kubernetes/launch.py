@@ -63,14 +63,14 @@ async def prepare_launch(
         raise UserError("the bridge of Weave Net still exists on this node; drain the node and reboot it")
     client = Client.in_cluster()
     try:
-        reason = stored.read(store.load(), stored.DISCARD, str)
+        reason = stored.read(store.load(), stored.DISCARD, str)  # set if the last daemon asked for a discard
         if not reason and await _is_of_former_node(client, options.nickname, store.load()):
             reason = f"the state in {options.state_dir} belongs to a former Node"
         if reason:
             log.warning("%s; joining as a new host", reason)
             await remove_from_kernel(options)
             await asyncio.to_thread(Path(options.state_dir, HOST_KEY_FILE).unlink, missing_ok=True)
-            store.commit([Save(kind, key, None) for kind, key, _ in store.load()])
+            store.commit([Save(kind, key, None) for kind, key, _ in store.load()])  # delete all records
         options, changes = await _ask_cluster(client, options, store.load())
         store.commit(changes)
     finally:
@@ -137,18 +137,20 @@ async def _read_cluster(
 
     Returns the completed options, and the records to store.
     """
-    if known_password is None and await _is_new_cluster(client, options):
+    is_first_start = known_password is None
+    if is_first_start and await _is_new_cluster(client, options):
         await password.prepare_for_new_cluster(client)
     changes = [stored.record(stored.PASSWORD, await password.read_or_create(client, known_password))]
-    if known_password is None and not await _has_other_peers(client, options):
-        changes.append(Save(*REFUSES_WEAVE_NET))  # only a migration needs to accept Weave Net peers
+    if is_first_start and not await _has_other_peers(client, options):
+        changes.append(Save(*REFUSES_WEAVE_NET))  # only a migration from Weave Net needs its peers
     has_ring = restore(records, UNKNOWN_PEER).ring is not None
     if has_ring and stored.read(records, stored.PEERS, list[str]) is not None:
         return options, changes
     nodes = [found async for page, _ in client.pages(NODES, Node, {}) for found in page]
     if not any(node.key == options.nickname for node in nodes):
         raise ApiError(f"there is no Node {options.nickname}; TULLE_NICKNAME must be the name of this node")
-    changes.append(stored.record(stored.PEERS, peer_addresses(nodes, options.nickname)[0]))
+    peers, _problems = peer_addresses(nodes, options.nickname)
+    changes.append(stored.record(stored.PEERS, peers))
     if has_ring:
         return options, changes
     options, addressing = await _choose_addressing(client, options, nodes)
@@ -177,9 +179,11 @@ async def _choose_addressing(
     |                                                        | else the range that fits the cluster best   |
     """
     config_map = await client.get(f"{client.own('configmaps')}/{registry.NAME}", KeyValues) or KeyValues()
-    ring, cluster, requested = registry.ring_in(config_map), cluster_ranges.ClusterRanges(), None
+    ring = registry.ring_in(config_map)
+    cluster = cluster_ranges.ClusterRanges()  # Kubernetes' own ranges; read only if a new range is needed
     if ring is None or registry.NEW_RANGE_ENTRY in config_map.data:
         cluster = await cluster_ranges.read(client, nodes, options.nickname)
+    requested = None
     try:
         requested = await requested_range(config_map, cluster, options)
     except UserError as error:

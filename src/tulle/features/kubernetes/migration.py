@@ -38,8 +38,8 @@ from tulle.text import some_of
 LABEL = "tulle/migration"
 ON_FLANNEL, ON_TULLE, CLEANUP = _STAGES = "flannel", "tulle", "cleanup"
 GUIDE = '"Kubernetes from flannel" in the manual'
-_INTERVAL, _SHORT_INTERVAL = 300.0, 5.0
-"""Seconds between two checks, without and with a migration or leftovers."""
+_INTERVAL = 300.0  # seconds between two checks
+_SHORT_INTERVAL = 5.0  # the same during a migration, or while there are leftovers
 _MAX_PREFIX_LENGTH = 29  # of the smallest block that tulle uses
 _LOOSE_RP_FILTER = "2"
 
@@ -56,7 +56,7 @@ def free_block(pod_range: IPv4Network, taken: Iterable[IPv4Network]) -> IPv4Netw
     start, end = int(pod_range[0]), int(pod_range[-1]) + 1
     used = sorted((int(subnet[0]), int(subnet[-1])) for subnet in taken if subnet.overlaps(pod_range))
     blocks: list[IPv4Network] = []
-    for first, last in (*used, (end, end)):
+    for first, last in (*used, (end, end)):  # the extra entry closes the gap after the last used subnet
         if start < first:
             blocks += summarize_address_range(IPv4Address(start), IPv4Address(first - 1))
         start = max(start, last + 1)
@@ -93,6 +93,7 @@ class Migration:
             "the list of other pod networks", self._reconcile, _INTERVAL, pace=0.2, expected=(ApiError,)
         )
         nodes.listeners.append(self._cluster_changed)
+        # This class reports flannel's routes, so the general check of the host's routes must not.
         core.host_routes.is_explained = lambda route: FLANNEL.routes_through(route.device)
 
     def _cluster_changed(self) -> None:
@@ -166,13 +167,16 @@ class Migration:
         """
         has_pods = self._update_leftovers(may_remove)
         flannel = self._leftovers.get(FLANNEL)
-        self._coexist(self._is_migrating or flannel is not None, flannel.links if flannel else [])
+        self._coexist(
+            is_wanted=self._is_migrating or flannel is not None,
+            flannel_links=flannel.links if flannel else [],
+        )
         has_cni_file = flannel is not None and bool(flannel.files)
         # The runtime uses the CNI file that sorts first. Without flannel's, tulle needs no precedence.
         if not has_cni_file:
-            cni_files.take_precedence(False)
+            cni_files.take_precedence(is_wanted=False)
         elif self._stage in _STAGES:  # a missing or mistyped label moves no pods
-            cni_files.take_precedence(self._stage != ON_FLANNEL)
+            cni_files.take_precedence(is_wanted=self._stage != ON_FLANNEL)
         gets_new_pods = self.keeps_flannel and has_cni_file
         return self._is_migrating and (has_pods or gets_new_pods)
 
@@ -212,7 +216,7 @@ class Migration:
 
     def _flannel_nodes(self) -> list[str]:
         """The nodes that have pods on flannel, or would start them there."""
-        config_map = self._nodes.registry.only or KeyValues()
+        config_map = self._nodes.registry.only or KeyValues()  # tulle's ConfigMap
         announced = registry.announced_nodes(config_map)
         in_use = {node for peer, node in announced.items() if registry.flannel_entry(peer) in config_map.data}
         return sorted(
@@ -286,9 +290,12 @@ class Migration:
             self.address_pool()
         except UserError as error:
             yield Problem(code, str(error))
-        if not self._flannel_nodes():
-            return
-        subnets = _pod_cidrs(nodes)
+        if self._flannel_nodes():
+            yield from self._address_obstacles(nodes)
+
+    def _address_obstacles(self, nodes: Sequence[Node]) -> Iterator[Problem]:
+        """The ``podCIDRs`` that keep pods on flannel and pods on tulle from reaching each other properly."""
+        code, subnets = Code.KUBE_MIGRATION_BLOCKED, _pod_cidrs(nodes)
         if any(":" in text for node in nodes for text in node.spec.pod_cidrs):
             yield Problem(
                 code, "pods on flannel and on tulle do not reach each other over IPv6", f"see {GUIDE}"

@@ -98,7 +98,8 @@ class NodeRouting:
         return problems
 
     async def differences(self, complete: bool) -> list[Difference]:
-        if self._lock.locked():
+        """For the reconciler: the routes and rules that another process has changed."""
+        if self._lock.locked():  # a write is under way, so differences are expected
             return []
         table = await self._table.differences(complete, partial(self._write, selection=None))
         return [*await self._objects.differences(complete), *table]
@@ -132,23 +133,25 @@ class NodeRouting:
                 yield Problem(Code.KUBE_NODE_UNROUTED, text, duplicate_remedy(sharing, _RENUMBER))
 
     def _other_nodes(self) -> dict[str, _Target]:
-        """The other nodes, by name.
+        """The other nodes, by name, as their daemons have announced them in tulle's ConfigMap.
 
         The ConfigMap may also list a Node's previous peer, until its addresses are reclaimed. Reachable peers
         are sorted last, so that they replace such a peer in the result.
         """
-        found, reachable = self._nodes.registry.only or KeyValues(), self._nodes.reachable()
-        announced = sorted(registry.announced_nodes(found).items(), key=lambda entry: entry[0] in reachable)
+        config_map, reachable = self._nodes.registry.only or KeyValues(), self._nodes.reachable()
+        node_of = registry.announced_nodes(config_map)
+        announced = sorted(node_of.items(), key=lambda entry: entry[0] in reachable)
         return {
             name: _Target(name, peer, next_hop)
             for peer, name in announced
-            if name != self._core.options.nickname and (next_hop := registry.node_address(found, peer))
+            if name != self._core.options.nickname and (next_hop := registry.node_address(config_map, peer))
         }
 
     async def _reconcile(self) -> None:
         if self._nodes.own is None or not (self._nodes.registry.is_complete and self._api_watch.is_complete):
             return
-        if repeat_probes := now().mono >= self._next_probes_at:
+        repeat_probes = now().mono >= self._next_probes_at  # changes of Nodes cause extra calls
+        if repeat_probes:
             self._next_probes_at = now().mono + _INTERVAL / 2
         others, own_ips = self._other_nodes(), await asyncio.to_thread(all_addresses)
         targets = {  # the InternalIPs that belong to exactly one other node
@@ -163,16 +166,18 @@ class NodeRouting:
                 self._refusals.append(refusal)
             elif isinstance(address, IPv4Address) and finding.kind is not Found.NODE_IN_SITE:
                 next_hops[address] = targets[address].next_hop
-        internal = self._nodes.internal_addresses().get(self._core.options.nickname, ())
+        own_internal = self._nodes.internal_addresses().get(self._core.options.nickname, ())
         selection = Selection(
             bridge=self._core.options.bridge,
             next_hops=next_hops,
             public={address for address in next_hops if findings[address].kind is Found.NODE_ELSEWHERE},
             nodes={node.next_hop for node in others.values() if node.next_hop not in own_ips},
             underlay_ports=self._underlay_ports(),
-            internal_ip=next((ip for ip in internal if isinstance(ip, IPv4Address) and ip in own_ips), None),
+            internal_ip=next(
+                (ip for ip in own_internal if isinstance(ip, IPv4Address) and ip in own_ips), None
+            ),
         )
-        if selection != self._selection or self.check.error:
+        if selection != self._selection or self.check.error:  # after an error, the last write may be partial
             await self._write(selection)
         if repeat_probes:
             await self._find_blocked(next_hops.keys())
@@ -185,7 +190,7 @@ class NodeRouting:
         A probe cannot find a node whose daemon is down. So such a node gets no new route, and if its address
         was public, it is not probed and stays public.
         """
-        routed = await asyncio.to_thread(node_routes.existing_next_hops)
+        routed = await asyncio.to_thread(node_routes.existing_next_hops)  # perhaps from a previous daemon
         connected, failed = self._nodes.reachable(), self._core.runner.node.failed
         public = self._selection.public if self._selection else set()
         to_probe, still_public = {}, {}
@@ -196,10 +201,10 @@ class NodeRouting:
                 still_public[address] = Finding(Found.NODE_ELSEWHERE)
             elif target.peer in connected or address in routed:
                 to_probe[address] = target.peer
-        found = await self._underlay.survey(to_probe, own_ips, repeat_probes) | still_public
+        probed = await self._underlay.survey(to_probe, own_ips, repeat_probes)
         return {  # a public node that has failed loses its route
             address: finding
-            for address, finding in found.items()
+            for address, finding in (probed | still_public).items()
             if finding.kind is not Found.NODE_ELSEWHERE or targets[address].peer not in failed
         }
 
@@ -235,7 +240,8 @@ class NodeRouting:
         """The ports that the overlay itself depends on: tulle's and the API server's."""
         mesh_port, api_server = self._core.options.port, self._api_watch.only or EndpointSlice()
         api_ports = {entry.port for entry in api_server.ports or ()} or {_USUAL_API_PORT}
-        return {mesh_port, mesh_port + 1, *api_ports}
+        vxlan_port = mesh_port + 1
+        return {mesh_port, vxlan_port, *api_ports}
 
     async def _write(self, selection: Selection | None) -> None:
         """Write ``selection`` to the kernel, or the previous selection again if it is None.

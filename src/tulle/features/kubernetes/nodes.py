@@ -46,7 +46,7 @@ Nodes, so it only reports it.
 _READY = NodeCondition("Ready", "True")
 _SILENT = NodeCondition("Ready", "Unknown")
 """Set by the control plane when a kubelet has stopped reporting."""
-_AVAILABLE = '{"status":{"conditions":[{"type":"NetworkUnavailable","status":"False"}]}}'
+_AVAILABLE_PATCH = '{"status":{"conditions":[{"type":"NetworkUnavailable","status":"False"}]}}'
 
 
 def peer_addresses(nodes: Iterable[Node], own_name: str) -> tuple[list[str], list[Problem]]:
@@ -101,7 +101,10 @@ def may_bootstrap(nodes: Collection[Node], own_name: str) -> bool:
     first Node by name may start in that state, or each would create a ring of its own.
     """
     first = min((node.key for node in nodes if node.runs_linux), default=own_name)
-    return own_name == first or bool(peer_addresses(nodes, own_name)[0])
+    if own_name == first:
+        return True
+    addresses, _problems = peer_addresses(nodes, own_name)
+    return bool(addresses)
 
 
 def departed_peers(
@@ -111,8 +114,12 @@ def departed_peers(
 
     ``announced``: the name of each peer's Node. ``nodes``: the names of the Nodes that exist.
     """
-    awaiting_peer = nodes - {node for peer, node in announced.items() if peer in reachable}
-    return {peer for peer, node in announced.items() if peer not in reachable and node not in awaiting_peer}
+    with_reachable_peer = {node for peer, node in announced.items() if peer in reachable}
+    return {
+        peer
+        for peer, node in announced.items()
+        if peer not in reachable and (node not in nodes or node in with_reachable_peer)
+    }
 
 
 class Nodes:
@@ -134,20 +141,20 @@ class Nodes:
         self._departed_since: dict[PeerName, float] = {}  # for each of the ``departed_peers``
         self._stalled_since: dict[tuple[str, str], float] = {}  # for each of the ``_stalled_claims``
         self._compared: tuple[bytes, str] | None = None
-        """The digest of the ring and the version of the ConfigMap that were last compared."""
+        """The ring's digest and the ConfigMap's version for which ``_publish_ring`` had nothing to write."""
         self._address_problems: list[Problem] = []
         self._has_ring_mismatch = False
         self._had_peer = False  # see ``has_joined``
-        targets = Check("the list of nodes", self._connect)
+        targets_check = Check("the list of nodes", self._connect)
         self._check = Check("the ConfigMap of the nodes", self._reconcile, _INTERVAL, pace=0.2)
-        self.checks = targets, self._check
+        self.checks = targets_check, self._check
         self.listeners: list[Callable[[], None]] = [self._check.request]
         """Called when a Node or the ConfigMap has changed, and when a watch has become current."""
         self.place = f"the ConfigMap {client.namespace}/{registry.NAME}"  # for messages
         self._families = stored.read(core.records, stored.FAMILIES, str) or DUAL_STACK  # of pods' addresses
 
         def nodes_changed(keys: Set[str]) -> None:
-            targets.request()
+            targets_check.request()
             self._notify(keys)
 
         self._nodes = Watch(client, NODES, Node, nodes_changed)
@@ -219,7 +226,7 @@ class Nodes:
                 Problem(
                     Code.KUBE_NETWORK_UNAVAILABLE,
                     "no pod is scheduled here, because the Node has the condition NetworkUnavailable",
-                    f"run `kubectl patch node {self._name} --subresource=status -p '{_AVAILABLE}'`",
+                    f"run `kubectl patch node {self._name} --subresource=status -p '{_AVAILABLE_PATCH}'`",
                 )
             )
         if self._has_ring_mismatch:
@@ -247,7 +254,7 @@ class Nodes:
             return set()
         announced, reachable = registry.announced_nodes(config_map), self.reachable()
         down = self._nodes.objects.keys() - {node for peer, node in announced.items() if peer in reachable}
-        owners = self._addresses.allocator.ring.owners
+        owners = self._addresses.allocator.ring.owners  # a claim is complete once its peer owns no range
         return {
             (announced[peer], claimant)
             for peer in self._departed_since.keys() & announced.keys() & owners
@@ -267,14 +274,15 @@ class Nodes:
         if wanted != self._targets:
             node = self._runner.node
             node.forget(sorted({*self._targets} - {*wanted}), now(), keep_members=False)
-            node.connect(sorted({*wanted} - {*self._targets}), False, now())
+            node.connect(sorted({*wanted} - {*self._targets}), replace=False, now=now())
             node.keep(stored.record(stored.PEERS, wanted))
             self._targets = wanted
             self._runner.pump()
 
     async def _reconcile(self) -> None:
         config_map, own = self.registry.only, self._nodes.objects.get(self._name)
-        if config_map is None or own is None or not self.is_current:  # without facts, restart the timers
+        if config_map is None or own is None or not self.is_current:
+            # Peers may return unnoticed meanwhile, so their timers start again.
             self._departed_since.clear()
             self._stalled_since.clear()
             return
@@ -348,6 +356,7 @@ class Nodes:
         weave_peers = (
             registry.weave_nodes(self._weave_registry.only) if self._weave_registry.only is not None else {}
         )
+        # Weave Net's ConfigMap is never cleaned up here, so its peers matter only while they own ranges.
         announced = {peer: node for peer, node in weave_peers.items() if peer in owners} | tulle_peers
         moment = now().mono
         departed = departed_peers(announced, self.reachable(), self._nodes.objects.keys())
@@ -372,6 +381,7 @@ class Nodes:
         members, copy = self._runner.node.members, registry.ring_in(config_map)
         claim, announcement = registry.claim_entry(peer), registry.peer_entry(peer)
         claimant = config_map.data.get(claim)
+        is_member = members is not None and peer in members.view.keys
         if peer in owners and claimant != self._name:  # step 1; if another Node has claimed it, wait
             if claimant not in self._nodes.objects:  # no claim, or its claimant was deleted too
                 # Also announce a Weave Net peer: step 3 deletes only the claims of announced peers.
@@ -379,7 +389,7 @@ class Nodes:
                 await self._client.update(
                     self._config_map_path, entries, config_map.metadata.resource_version
                 )
-        elif peer in owners or (members is not None and peer in members.view.keys):  # step 2
+        elif peer in owners or is_member:  # step 2, which also removes it from the cluster's members
             taken = await self._addresses.takeover(format_name(peer), force=True)
             log.info(
                 "%s (%s) has left Kubernetes; reclaimed %d addresses",

@@ -66,7 +66,7 @@ async def prepare_for_new_cluster(client: Client) -> None:
 
 async def _write(client: Client, secret: KeyValues, password: str) -> None:
     """Write the password, or ``UNENCRYPTED``, unless the Secret has changed since ``secret`` was read."""
-    data = {
+    data = {  # None removes a key; the key "unencrypted" only needs to exist
         "password": b64encode(password.encode()).decode() or None,
         "unencrypted": None if password else "",
     }
@@ -124,11 +124,8 @@ class PasswordSecret:
             return UNENCRYPTED
         if members.gatekeeper.changed_password is not None:
             return members.gatekeeper.changed_password.decode(errors="replace")
-        return (
-            self._at_launch
-            if members.gatekeeper.password.decode(errors="replace") == self._at_launch
-            else None
-        )
+        in_use = members.gatekeeper.password.decode(errors="replace")
+        return in_use if in_use == self._at_launch else None
 
     async def _reconcile(self) -> None:
         current, secret = self._current_password(), self.watch.only
@@ -137,16 +134,18 @@ class PasswordSecret:
             self._keep(stored.KNOWN_PASSWORDS, self._used_digests)
         if secret is None or not self.watch.is_current:
             return
-        in_secret, self._is_foreign = password_in(secret), False
+        in_secret = password_in(secret)
+        self._is_foreign = False
         if in_secret is not None and in_secret != self._saved:
-            self._keep(stored.PASSWORD, in_secret)
+            self._keep(stored.PASSWORD, in_secret)  # for a start without the API server
             self._saved = in_secret
         if in_secret == current:
             return
         is_empty_or_superseded = in_secret is None or _digest(in_secret) in self._used_digests
+        is_new_since_launch = in_secret not in (None, self._at_launch)
         if current is not None and is_empty_or_superseded:
             await _write(self._client, secret, current)
-        elif in_secret not in (None, self._at_launch) and not self._node.hosts.others():
+        elif is_new_since_launch and not self._node.hosts.others():
             log.info("this node has no peer, and the Secret has a new password: starting again with it")
             self._restart()
         else:

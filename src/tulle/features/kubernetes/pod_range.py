@@ -36,8 +36,8 @@ FORMER_RING_WAIT = 20.0
 """Seconds for which a new node waits before it proposes a ring, if other Nodes already have a pod network. If
 the ConfigMap was deleted and recreated, those Nodes may run tulle, and will write their ring to it again.
 """
-_INTERVAL, _PROBLEM_INTERVAL = 600.0, 20.0
-"""Seconds between two readings of the cluster's ranges, without and with a problem."""
+_INTERVAL = 600.0  # seconds between two readings of the cluster's ranges
+_PROBLEM_INTERVAL = 20.0  # the same while a problem is reported
 
 
 async def requested_range(
@@ -119,15 +119,14 @@ class PodRange:
         ):
             await self._read_cluster()
         wanted = await self._usable_request(config_map)
-        if wanted not in (None, self._range):
-            if self._unreadable is None:
-                await self._discard_state_and_restart(f"the pod range changes from {self._range} to {wanted}")
-                return None
-            wanted = None  # ignore the request: without the cluster's ranges, it may overlap the Services
+        # While the cluster's ranges are unreadable, a request is ignored: it may overlap the Services.
+        if wanted not in (None, self._range) and self._unreadable is None:
+            await self._discard_state_and_restart(f"the pod range changes from {self._range} to {wanted}")
+            return None
         self._handled_request = request
         if self._core.addresses.allocator.ring.entries:
             return None  # already bootstrapped
-        return await self._bootstrap(config_map, may_replace=wanted is not None)
+        return await self._bootstrap(config_map, may_replace=wanted == self._range)
 
     async def _usable_request(self, config_map: KeyValues) -> IPv4Network | None:
         """The range that the user has requested; None without a request, or after setting ``_refusal``."""
@@ -178,8 +177,9 @@ class PodRange:
             log.info("another node has created the IPAM ring, with another range; starting again")
             self._core.restart()
             return None
-        # Propose a ring only if ``launch`` has made this node an observer, and the user chose no other mode.
-        if options.ipalloc_init != Observer() or options.chosen_bootstrap is not None:
+        # ``launch`` makes a node an observer, which does not vote, if the ring is to be created here.
+        is_observer_by_default = options.ipalloc_init == Observer() and options.chosen_bootstrap is None
+        if not is_observer_by_default:
             return None  # the ring comes from hosts that do not read the ConfigMap
         announced = registry.announced_nodes(config_map)  # not from the watch, which may be newer by now
         if self._core.runner.node.mesh.self_name not in announced:

@@ -175,11 +175,11 @@ class Policies:
         if peers != self._peers:
             self._peers = peers
             changed = peers.starting_pods.items() ^ before.starting_pods.items()
-            self._changed_keys[self._compiler.set_pod] |= {key for (_, key), _ in changed}
+            self._changed_keys[self._compiler.set_pod] |= {key for (_node, key), _pod in changed}
             self.check.request()
 
     def set_flannel_subnets(self, subnets: Sequence[IPv4Network]) -> None:
-        """Set the subnets in which flannel, not tulle, connects this node's pods during a migration."""
+        """Set the subnets in which flannel, not tulle, connects this node's pods while both are installed."""
         if tuple(subnets) != self._flannel_subnets:
             self._flannel_subnets = tuple(subnets)
             self.check.request()
@@ -223,11 +223,15 @@ class Policies:
         it. That is not required for a pod that already has an address, and only gets a new sandbox.
         """
         pod = self._pods.objects.get(key)
-        if pod is None or pod.spec.node_name != self._node or uid not in ("", pod.runtime_uid):
+        if pod is None or not self._is_local_with_uid(pod, uid):
             return False
         if self.ruleset is None or pod.metadata.namespace not in self._namespaces.objects:
             return False
         return bool(pod.addresses) or all(watch.is_current for watch in self.watches)
+
+    def _is_local_with_uid(self, pod: Pod, uid: str) -> bool:
+        """``uid`` tells a recreated pod from its predecessor of the same name; "" matches any pod."""
+        return pod.spec.node_name == self._node and uid in ("", pod.runtime_uid)
 
     async def watch_missed_pod(self, key: str, uid: str) -> bool:
         """Whether the watches seem current, but lack a pod that the API server has. Raises ApiError."""
@@ -236,7 +240,7 @@ class Policies:
         namespace, _, name = key.partition("/")
         path, query = f"/api/v1/namespaces/{namespace}/pods", {"fieldSelector": f"metadata.name={name}"}
         listed = [pod async for page, _ in self._client.pages(path, Pod, query) for pod in page]
-        exists = any(pod.spec.node_name == self._node and uid in ("", pod.runtime_uid) for pod in listed)
+        exists = any(self._is_local_with_uid(pod, uid) for pod in listed)
         return exists and not self.knows_pod(key, uid)
 
     async def watch_missed_policy(self, key: str) -> bool:
@@ -245,7 +249,7 @@ class Policies:
         Watches are independent, and a dead one is noticed late. Raises ApiError.
         """
         pod = self._pods.objects.get(key)
-        if pod is None or pod.addresses:
+        if pod is None or pod.addresses:  # with an address, the pod is not new
             return False
         path = f"{_GROUP}/namespaces/{pod.metadata.namespace}/networkpolicies"
         listed = [policy async for page, _ in self._client.pages(path, NetworkPolicy, {}) for policy in page]
@@ -331,7 +335,7 @@ class Policies:
 
     async def differences(self, complete: bool) -> list[Difference]:
         """For the reconciler, which restores tables that another process has changed."""
-        if not complete:
+        if not complete:  # a change of the tables would have caused a notification, and a complete check
             return []
         async with self._lock:
             wrong = await uncancelled(asyncio.to_thread(self._tables.difference))

@@ -59,7 +59,7 @@ class Underlay:
         ``own``: this node's addresses. An address without a link is probed once; with ``repeats``, the oldest
         results are also renewed.
         """
-        links = defaultdict(list)
+        links = defaultdict(list)  # by their remote IP address
         for link in self._mesh.links():
             if link.peer is not None:
                 links[link.remote[0]].append(link)
@@ -76,7 +76,7 @@ class Underlay:
             due += list(self._probed)[:MAX_REPEATED_PROBES]
         findings = await asyncio.gather(*(self._probe(*claim) for claim in due))
         for claim, finding in zip(due, findings, strict=True):
-            self._probed.pop(claim, None)
+            self._probed.pop(claim, None)  # so that the new result goes to the end
             self._probed[claim] = finding
         return {address: finding for (address, _), finding in self._probed.items()} | without_probe
 
@@ -85,7 +85,7 @@ class Underlay:
         link = next((link for link in links if link.peer == peer), None)
         if link is None:
             return Finding(Found.OTHER_MACHINE, "another host")
-        is_in_site = is_private(link.remote[0]) and not link.translated
+        is_in_site = is_private(link.remote[0]) and not link.translated  # ``translated``: by NAT
         return Finding(Found.NODE_IN_SITE if is_in_site else Found.NODE_ELSEWHERE)
 
     def _seen_at(self, peer: PeerName) -> set[str]:

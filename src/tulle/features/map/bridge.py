@@ -57,7 +57,7 @@ class _ReverseProxy:
 
     async def _enter(self, request: web.Request) -> web.Response:
         _check(request.match_info["ticket"], self.ticket)
-        self.ticket = secrets.token_urlsafe(16)
+        self.ticket = secrets.token_urlsafe(16)  # invalidates the used ticket
         return web.Response(status=302, headers={"Location": f"/{self.secret}/map"})
 
     async def _forward(self, request: web.Request) -> web.Response:
@@ -84,9 +84,11 @@ def _without_daemon(page: str) -> web.Response:
     """The response while the daemon is down. The page's files are served from here, so that the page loads,
     and shows the cluster as soon as the daemon is back.
     """
-    if (file := page_files().get(INDEX if page == "map" else page.removeprefix("map/"))) is None:
+    file = page_files().get(INDEX if page == "map" else page.removeprefix("map/"))
+    if file is None:
         return web.Response(text=_NO_DAEMON, status=502)
-    return web.Response(text=file[0], content_type=file[1], headers=HEADERS)
+    text, content_type = file
+    return web.Response(text=text, content_type=content_type, headers=HEADERS)
 
 
 def _check(given: str, secret: str) -> None:

@@ -150,15 +150,15 @@ class OverlappingNetworks(Feature):
         used, defaults = self._winners.used, self._winners.defaults
         own = {address for address, winner in used.items() if winner == network}
         foreign = {address for address in used.keys() - own if address in network.range}
-        subnets = []
+        foreign_subnets = []
         # An unused address belongs to the first default that contains it. So this network must not use the
         # subnets that come before its own entry.
         for subnet, winner in defaults.items():
             if winner == network:
                 break
             if subnet.overlaps(network.range):
-                subnets.append(subnet)
-        return overlaps.Sources(self._core.networks.channel.number(network), own, foreign, subnets)
+                foreign_subnets.append(subnet)
+        return overlaps.Sources(self._core.networks.channel.number(network), own, foreign, foreign_subnets)
 
     # -- the kernel
 
@@ -174,6 +174,7 @@ class OverlappingNetworks(Feature):
         self._ports.controller.changed()
         self._gateways.write_served()
         # 3. Delete the former winners' conntrack and neighbour entries, and unblock the addresses.
+        # The published ports must have followed first, or they would create such entries again.
         if self._moving and await self._ports.controller.catch_up():
             backends = self._kernel.published.neighbours
             await asyncio.to_thread(overlaps.forget_former, bridge, self._moving, backends)
@@ -191,7 +192,7 @@ class OverlappingNetworks(Feature):
         ``neighbours``: the bridge's neighbour entries, each as its address and network number. Returns
         whether this host forwards packets for other hosts' containers on overlapping networks.
         """
-        has_rivals = self._overlaps.rivals_of  # empty unless the network's subnet overlaps another
+        has_rivals = self._overlaps.rivals_of  # true for a network whose subnet overlaps another
         local = self._local_uses()
         with_egress = list(filter(has_rivals, self._gateways.gateways.own_networks()))
         named = [use for network in with_egress for use in self._named_on(network)]

@@ -76,10 +76,12 @@ class Ends:
 
     async def follow_names(self, start: Resolved, end: Resolved) -> tuple[Resolved, Resolved] | Trace:
         """Resolve the names that only DNS knows, or whose meaning depends on the start."""
-        if isinstance(in_project := await self._prefer_own_project(start, end), Trace):
-            return in_project
+        preferred = await self._prefer_own_project(start, end)
+        if isinstance(preferred, Trace):
+            return preferred
         start = await self._follow_added_name(start)
-        return start, await self._follow_added_name(await self._follow_nearest(start, in_project))
+        end = await self._follow_nearest(start, preferred)
+        return start, await self._follow_added_name(end)
 
     async def _prefer_own_project(self, start: Resolved, end: Resolved) -> Resolved | Trace:
         """Prefer the containers with the end's name in the start's own Compose project, as DNS does.
@@ -123,6 +125,7 @@ class Ends:
         query = NameQuery(address=start.address, name=name)
         found, _ = await self._rpc.try_call(start.peer, requests.NAMES, query, LOOKUP_TIMEOUT)
         addresses = found.addresses if found is not None else []
+        # Prefer a replica other than the start itself.
         return min(addresses, key=lambda address: (address == start.address, address), default=plain)
 
     async def widen_to_common_network(self, start: Located, end: Located) -> tuple[Located, Located] | Trace:
@@ -146,10 +149,11 @@ class Ends:
         )
         if share_network(start.locations, all_ends):
             return start, msgspec.structs.replace(end, locations=all_ends)
-        # The start cannot resolve a short name that is only an alias on another network. Nor can it if the
-        # end is on the network of another container with the start's name, as in a second project.
-        is_alias = end.first.name != end.text and bool(end.first.network)
-        if "." not in end.text and (is_alias or share_network(all_starts, end.locations)):
+        is_short_name = "." not in end.text
+        is_alias_elsewhere = end.first.name != end.text and bool(end.first.network)
+        # Another container with the start's name is on the end's network, as in a second Compose project.
+        is_for_namesake = share_network(all_starts, end.locations)
+        if is_short_name and (is_alias_elsewhere or is_for_namesake):
             return not_on_network(start.first, end.text, end.first)
         return start, end
 

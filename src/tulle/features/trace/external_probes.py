@@ -33,7 +33,7 @@ from tulle.networks.mac_address import network_of
 from tulle.node.node import Node
 from tulle.problems import Code
 from tulle.resources.port_forms import Port
-from tulle.trace.facts import Dropped, EgressChoice, IngressState, Replies
+from tulle.trace.facts import Dropped, EgressChoice, IngressState, PortAnswer, Replies
 
 _PROBE_TIMEOUT = 1.0
 
@@ -88,7 +88,7 @@ class ExternalProbes:
         dropped. The first step that fails is the result's ``problem``.
         """
         client, protocol, number = request
-        source = await asyncio.to_thread(_source_for, client)
+        source = await asyncio.to_thread(_source_for, client)  # this host's address towards the client
         asked = Port(protocol, number)
         covering = [status for status in self._ports.status if status.port.overlaps(asked)]
         if not covering:
@@ -100,7 +100,7 @@ class ExternalProbes:
         if source is None:  # this host has no route to the client
             return IngressState(containers=len(opened[0].service.targets))
         own = await asyncio.to_thread(all_addresses)
-        candidates = [source, *sorted(own, key=lambda address: address.packed)]
+        candidates = [source, *sorted(own, key=lambda address: address.packed)]  # the likeliest comes first
         usable = [
             address for address in candidates if address.version == source.version and _is_external(address)
         ]
@@ -115,15 +115,12 @@ class ExternalProbes:
         found, address = listening[0]
         if address.version not in found.ip_versions:
             return IngressState(problem="no backend has an IPv6 address, so IPv6 clients are refused")
+        # The port may be open only to some clients, interfaces or local addresses.
         for restriction in self._ports.restrictions_of(asked, [address.version]):
             interface, _ = await asyncio.to_thread(route_to, ip_address(client))
             if not restriction.admits(int(ip_address(client)), interface, int(address)):
                 return IngressState(problem=str(restriction))
-        before = await self._read_counters()
-        answer = await asyncio.to_thread(packets.connect, address, number, protocol == "udp", _PROBE_TIMEOUT)
-        dropped = await self._dropped(Traffic.PUBLISHED, version=address.version)
-        if not dropped and (protocol, answer) == ("tcp", "silent"):  # the probe itself may have been dropped
-            dropped = await self._dropped(Traffic.HOST, since=before, version=address.version)
+        answer, dropped = await self._probe_port(address, protocol, number)
         return IngressState(
             containers=len(found.service.targets),
             has_route=True,
@@ -131,6 +128,17 @@ class ExternalProbes:
             conflict=self._ports.conflict(found.service, ip_address(client)),
             dropped=dropped,
         )
+
+    async def _probe_port(
+        self, address: IPv4Address | IPv6Address, protocol: str, number: int
+    ) -> tuple[PortAnswer, list[Dropped]]:
+        """Connect to a published port of this host. Returns its answer, and what firewalls have dropped."""
+        before = await self._read_counters()
+        answer = await asyncio.to_thread(packets.connect, address, number, protocol == "udp", _PROBE_TIMEOUT)
+        dropped = await self._dropped(Traffic.PUBLISHED, version=address.version)
+        if not dropped and (protocol, answer) == ("tcp", "silent"):  # the probe itself may have been dropped
+            dropped = await self._dropped(Traffic.HOST, since=before, version=address.version)
+        return answer, dropped
 
     async def reach(self, request: ReachRequest) -> Replies:
         """Send packets to the container at ``address``, as a local process does."""
@@ -160,11 +168,12 @@ class ExternalProbes:
         inside = await source.interface(InterfaceQuery(address=query.address, other=query.other))
         if inside.route and not inside.gateway:  # the container is directly on that subnet
             return None
-        if inside.gateway != str(DEFAULT_RESOLVER):  # its next hop is not its host: it bypasses the gateway
+        # ``DEFAULT_RESOLVER`` is also the host's address as a default gateway. Another next hop bypasses it.
+        if inside.gateway != str(DEFAULT_RESOLVER):
             return EgressChoice(
                 bypass=f"it is routed to {inside.gateway}" if inside.route else "it has no route"
             )
-        peer = mesh.short_ids.get(chosen)
+        peer = mesh.short_ids.get(chosen)  # None if the gateway has no usable host
         return EgressChoice() if peer is None else EgressChoice(peer=format_name(peer))
 
 

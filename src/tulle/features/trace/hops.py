@@ -80,6 +80,7 @@ class Hops:
             hop = msgspec.structs.replace(hop, transport=direct_path.attrs.name or "sleeve", end_to_end=True)
         # In a partial mesh, a relay is normal: idle peers get a link only when there is traffic. So advise
         # only after a failure. A dial that is merely under way may have been caused by this trace's packets.
+        # A ``direct_path`` that is listed here has not become direct.
         has_failed = direct_path is not None or is_pending or (link is not None and link.failure)
         if router.idle_peers and not has_failed:
             return msgspec.structs.replace(hop, on_demand=True)
@@ -94,7 +95,7 @@ class Hops:
         there = nicknames(report).get(peer) or peer
         if not _is_connected(report, peer):
             return Hop(at=report.router.nick_name, to=there)
-        return await self._unreachable(report, peer, there, "")
+        return await self._unreachable(report, peer, there, reason="")
 
     async def drops(self, _: None) -> list[str]:
         """The firewall chains of other software on this host that may be dropping packets now."""
@@ -111,9 +112,8 @@ class Hops:
         here, states = report.router.nick_name, {member.name: member.state for member in report.members}
         host = self._hosts[parse_name(peer)]
         address = host.address
-        expelled = next(
-            (name for name in (peer, report.router.name) if states.get(name) in NOT_MEMBERS), None
-        )
+        both = peer, report.router.name  # the peer IDs of that host and of this host
+        expelled = next((peer_id for peer_id in both if states.get(peer_id) in NOT_MEMBERS), None)
         if expelled is not None:
             name = there if expelled == peer else here
             problem = f"{name} was expelled from the cluster with `host revoke`"
@@ -196,6 +196,7 @@ def _parsed(peer_id: str) -> str:
 
 def _working_hop(here: str, there: str, attrs: ConnectionAttrs) -> Hop:
     """A hop over the connection or path with these ``attrs``, with advice if a faster transport fails."""
+    # The transports are listed fastest first, so those before the current one are better.
     better = takewhile(lambda attempt: attempt.name != attrs.name, attrs.transports)
     is_slow = any(attempt.state in ("failed", "probing") for attempt in better)
     advice = f"for a faster transport than {attrs.name}: {attrs.reason}" if is_slow else ""

@@ -31,8 +31,12 @@ from tulle.trace.external import from_host, isolated
 from tulle.trace.facts import DnsAnswer, Hop, Location, PolicyQuery, PolicyVerdict, Replies, Sightings, Trace
 from tulle.trace.path import Silence, TracedPath
 
-SENDING, WATCHING = 1.8, 1.2
-"""Seconds to wait for a reply to packets, and to capture further packets if there was none."""
+SENDING = 1.8
+"""Seconds to wait for a reply to packets."""
+WATCHING = 1.2
+"""Seconds to capture further packets if there was no reply."""
+_CAPTURE_SETUP = 0.2
+"""Seconds by which those packets are delayed, so that both captures have begun."""
 FOLLOW_UP_TIMEOUT = 2.0
 """Seconds added to an RPC's timeout, for further tests after the first reply and for the RPC's
 own transit."""
@@ -70,11 +74,11 @@ class PathTester:
 
     async def _connect_command(self, path: TracedPath) -> str:
         """The command that connects a Docker container to the other end's network; "" if none applies."""
-        joins, network = path.joining  # the end to connect, and the other end's network
-        if path.on_one_network or joins.engine != "docker":
+        to_connect, network = path.joining
+        if path.on_one_network or to_connect.engine != "docker":
             return ""
-        body = joins.own_name, network
-        return (await self._rpc.try_call(joins.location.peer, JOIN, body))[0] or ""
+        command, _ = await self._rpc.try_call(to_connect.location.peer, JOIN, (to_connect.own_name, network))
+        return command or ""
 
     async def _test(self, path: TracedPath) -> TracedPath:
         """Ask the hosts of both ends, send packets, and if there is no reply, watch them."""
@@ -161,10 +165,11 @@ class PathTester:
         path = replace(path, same_named=await self._same_named(path, there))
         if end.interface is None or path.is_clear:  # ``is_clear``: the result needs no capture
             return path
+        retry = msgspec.structs.replace(there, seconds=WATCHING - _CAPTURE_SETUP)
         start_seen, end_seen, again = await asyncio.gather(
             self._watch(start.location, end.location, path.version),
             self._watch(end.location, start.location, path.version),
-            self._replies(start.location, msgspec.structs.replace(there, seconds=WATCHING - 0.2), after=0.2),
+            self._replies(start.location, retry, after=_CAPTURE_SETUP),
         )
         return replace(
             path,
@@ -222,11 +227,10 @@ class PathTester:
     async def hops(self, start: Location, end: Location) -> Sequence[Hop]:
         """The hops from the start's host to the end's host, by asking each host on the path for its next hop.
 
-        The list ends at a host that does not respond. If even the start's host does not, the result is the
-        hop from here to that host, provided that it shows a problem or that the end is here.
+        The list ends at a host that does not respond.
         """
         hops: list[Hop] = []
-        at = start.peer if start.peer != end.peer else ""
+        at = start.peer if start.peer != end.peer else ""  # the host to ask next; "" at the end's host
         while at and len(hops) < MAX_HOPS:
             hop, _ = await self._rpc.try_call(at, requests.HOP, end.peer, FOLLOW_UP_TIMEOUT)
             if hop is None:
@@ -235,6 +239,8 @@ class PathTester:
             at = hop.via_peer
         if hops or start.peer == self._me:
             return hops
+        # The start's host has reported no hop. The hop from here to that host may show why. If the end is
+        # here, it is also the same path in reverse.
         hop, _ = await self._rpc.try_call(self._me, requests.HOP, start.peer, FOLLOW_UP_TIMEOUT)
         return [hop] if hop is not None and (hop.problem or end.peer == self._me) else []
 

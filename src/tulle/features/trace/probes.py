@@ -112,7 +112,7 @@ class Probes:
         )
         path = self._kernel.path.names
         places = {path.vxlan: "tunnel", path.tap: "tunnel", source.host_side: "port"}  # by interface name
-        if source.is_host:  # then ``inside`` has the packets of all the host's interfaces
+        if source.is_host:  # then both captures ran on the host, and saw all its interfaces
             inside, container_drops = {packet for packet in inside if packet.interface in places}, []
         seen = {(packet.source, places[packet.interface]) for packet in on_host if packet.interface in places}
         seen |= {(packet.source, "container") for packet in inside}
@@ -137,7 +137,8 @@ async def _ping_and_try_port(source: Source, request: SendRequest, mtu: int) -> 
     port_has_answered = state in ("open", "closed")
     if port_has_answered:  # the other end is reachable, so do not wait long for the ping
         await asyncio.wait([pinging], timeout=PING_TIMEOUT)
-    found = await pinging if pinging.done() or not port_has_answered else packets.Pinged(False)
+    ping_timed_out = port_has_answered and not pinging.done()
+    found = packets.Pinged(answered=False) if ping_timed_out else await pinging
     pinging.cancel()
     return Replies(
         ping=found.answered,

@@ -90,22 +90,28 @@ class Search:
         """
         report, me = self._report, self._report.router.name
         everybody = {peer.name for peer in report.router.peers}
-        if (own := await self._rpc.call(me, FIND, text)).locations:
+        # 1. A container on this host.
+        own = await self._rpc.call(me, FIND, text)
+        if own.locations:
             return own
+        # 2. A container that DNS knows. If its host does not confirm it, use the location from DNS.
         if named := _locations_from_dns(report, text):
-            found = await self._first_match({location.peer for location in named}, text, {})
+            found = await self._first_match({location.peer for location in named}, text, denials={})
             return found or Found(locations=list(map(self._with_network, named)))
+        # 3. A host.
         if (host := _host(self._rpc.hosts, report, text)) is not None:
             return await self._host_location(host)
+        # 4. A container on any host that responds.
         denials = {me: own}
         if found := await self._first_match(everybody - {me}, text, denials):
             return found
+        # 5. A container on a host that has not responded, according to the records or to IPAM.
         if silent := [location for location in self.recorded.running(text) if location.peer not in denials]:
             return Found(locations=silent)
-        if (
-            owner := _from_ipam(report, text)
-        ) is not None and owner.peer not in denials:  # it did not respond
+        owner = _from_ipam(report, text)
+        if owner is not None and owner.peer not in denials:
             return Found(locations=[owner])
+        # 6. Nothing matches. Return the response that best explains why.
         all_are_full = everybody == denials.keys() and all(found.full for found in denials.values())
         return msgspec.structs.replace(max(denials.values(), key=_most_specific), full=all_are_full)
 

@@ -74,15 +74,18 @@ class Tracer:
     async def trace(self, start: str, end: str, port: int | None, udp: bool) -> Trace:
         """Trace from one container, address or host to another one. Raises UserError."""
         version = ip_version(start, end)
-        (start, _), (end, written_port), report = parse_end(start), parse_end(end), await self._report()
+        start, _ = parse_end(start)
+        end, written_port = parse_end(end)
+        report = await self._report()
         # A pod with ``hostNetwork`` is traced as its node. For any other end, the entry is "".
         nodes = {text: await self._host_network_node(report, text) for text in (start, end)}
-        if start != end and (nodes[start] or start) == (nodes[end] or end):
+        traced_start, traced_end = nodes[start] or start, nodes[end] or end
+        if start != end and traced_start == traced_end:
             raise UserError(f"{start} and {end} share the network of one node, where no policy applies")
         run = _Run(
             self._rpc, self._external, report, self._clients, _Packets(port or written_port, udp, version)
         )
-        trace = await run.trace(nodes[start] or start, nodes[end] or end)
+        trace = await run.trace(traced_start, traced_end)
         notes = [host_network_note(pod, node) for pod, node in nodes.items() if node]
         return msgspec.structs.replace(trace, steps=[*notes, *trace.steps])
 
@@ -204,9 +207,11 @@ class _Run:
             return None
         target = f"{text}:{self._packets.port}"
         backend, _ = await self._rpc.try_call(start.peer, requests.SERVICE, None)
-        if backend is None or ":" in backend[0]:  # a probe's addresses are IPv4
+        if backend is None:
             return None
         address, port, is_blocked = backend
+        if ":" in address:  # a probe's addresses are IPv4
+            return None
         node = Location(peer=start.peer, host=start.host, name=start.host, address=address)
         path = TracedPath(start=End(start), end=End(node), port=port, via_service=not is_blocked)
         trace = await self._tester.diagnose(path)
@@ -214,7 +219,7 @@ class _Run:
 
     async def _from_vpn_client(self, client: ClientReport, ends: Sequence[Location]) -> Trace:
         port, udp, version = self._packets
-        end = min(ends, key=lambda location: location.network != client.network)
+        end = min(ends, key=lambda location: location.network != client.network)  # on its network if possible
         if end.is_host:
             raise UserError(f"{client.name} is a client, and reaches no hosts; name a container")
         peer = next((peer for peer, host in nicknames(self._report).items() if host == client.through), "")
@@ -236,7 +241,7 @@ class _Run:
         """The steps from a container to an external address, through its egress gateway.
 
         Without a gateway, the steps show only what the firewall of the container's host has dropped, if
-        anything.
+        anything. ``address`` is "" after a failed DNS lookup, which such a drop may explain.
         """
         paths: list[list[Step]] = []
         for start in starts if is_ip(address) else ():

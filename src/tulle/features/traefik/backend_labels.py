@@ -29,7 +29,8 @@ def labelled_at(container: ContainerInfo, address: str, port: int = 0) -> Labell
     labels = container.labels
     service = "-".join(filter(None, (labels.service, labels.project)))
     own, known = own_labels(container), container.all_labels
-    others = known and {key: value for key, value in known.items() if key not in own}  # for constraints
+    # Traefik's constraints can select by any label, so the other labels are passed on too, if they are known.
+    others = known and {key: value for key, value in known.items() if key not in own}
     return Labelled(service or container.shown, address, own, labels.project, port, others)
 
 

@@ -99,8 +99,8 @@ class Exchange:
         # After a reconnection, the host has a new ``_PeerState``, and requests for the old state must stop.
         if self.own is None or self._states.get(peer) is not state or not self._node.hosts.is_connected(peer):
             return False
-        # We have a Traefik, the host may have one, or it has an earlier offer of ours.
-        needs_our_offer = bool(self.own.proxies) or peer in self.offers or state.announced is not None
+        may_have_traefik, has_earlier_offer = peer in self.offers, state.announced is not None
+        needs_our_offer = bool(self.own.proxies) or may_have_traefik or has_earlier_offer
         return state.is_stale or (needs_our_offer and state.announced != self._version_for(peer))
 
     def _start(self, peer: PeerName, state: _PeerState) -> None:
@@ -139,7 +139,7 @@ class Exchange:
             if self._states.get(peer) is not state:  # it has reconnected, and has another request
                 return
             state.announced = version
-            if offer == Offer():
+            if offer == Offer():  # empty
                 self.offers.pop(peer, None)
             else:
                 self.offers[peer] = offer

@@ -74,8 +74,7 @@ class FileProvider:
         """The constraints of each directory's Traefiks. A backend must match all of them."""
         self._encoded: dict[Path, _Encoded] = {}
         self._withheld: dict[str, str] = {}
-        """By container ID: the last result of ``why_withheld`` for each Traefik without tulle's
-        constraints label."""
+        """By container ID: why a Traefik gets no file, or "" if it may. See ``_withheld_directories``."""
 
     async def load(self) -> None:
         self._exchange.offers = await asyncio.to_thread(self._files.read_offers)
@@ -136,25 +135,28 @@ class FileProvider:
                 yield Unapplied("Traefik", reason, "create its network with `-d tulle`")
             if is_running:
                 yield from self._unapplied_constraints(container)
-        for peer, error in self._exchange.errors().items() if own.proxies else ():
+        if not own.proxies:  # only a host with a Traefik needs the labels of other hosts
+            return
+        for peer, error in self._exchange.errors().items():
             host = self._node.hosts[peer].display_name
             remedy = f"see `tulle status` on {host}"
             yield Unapplied("Traefik", f"gets no new labels from {host} ({error})", remedy)
 
     def _unapplied_constraints(self, container: ContainerInfo) -> Iterator[Unapplied]:
         subject, directories = f"Traefik in {container.shown}", self._mounted(container)
-        applied = set(container.constraints)
+        own_constraints = set(container.constraints)
         if not directories:
             if CONSTRAINTS in container.labels.own:
                 reason = "has no effect, because it does not mount tulle's directory for Traefik"
                 yield Unapplied(label_of(CONSTRAINTS, container.shown), reason, "give the label to Traefik")
-        elif why := self._withheld.get(container.id):
+            return
+        if why := self._withheld.get(container.id):
             remedy = f"copy the expression to the container's label {CONSTRAINTS}; an empty one selects all"
             yield Unapplied(subject, f"gets no routes, because {why}", remedy)
-        elif any(self._constraints.get(directory, applied) != applied for directory in directories):
+        elif any(self._constraints.get(path, own_constraints) != own_constraints for path in directories):
             reason = "is limited by the constraints of another Traefik with the same directory"
             yield Unapplied(subject, reason, f"let one of them mount {directories[0]}-NAME instead")
-        for expression in applied if directories else ():
+        for expression in own_constraints:
             try:
                 check(expression)
             except UserError as error:
@@ -176,7 +178,8 @@ class FileProvider:
         if self._inventory.is_incomplete:
             return STARTUP_INTERVAL
         directories: dict[Path, set[str]] = {}
-        proxies, backends, self._constraints = [], [], {}
+        proxies, backends = [], []
+        self._constraints = {}
         for container in self._containers():
             for directory in self._mounted(container):
                 addresses = self._proxy(container)
@@ -235,25 +238,26 @@ class FileProvider:
         created.
         """
         traefiks = [container for container in self._containers() if self._mounted(container)]
-        unlabelled = [
-            each for each in traefiks if not any(map(is_label, {**each.labels.own, **each.labels.inherited}))
-        ]
-        pids = {each.id: each.pid for each in unlabelled if each.runs and each.pid}
+        unlabelled = [traefik for traefik in traefiks if not _has_constraints_label(traefik)]
+        pids = {traefik.id: traefik.pid for traefik in unlabelled if traefik.runs and traefik.pid}
         directories = list(self._directories)
 
-        def read() -> tuple[dict[str, str | None], set[Path]]:
-            existing = set(filter(self._files.has_configuration, directories))
-            return {ident: why_withheld(pid) for ident, pid in pids.items()}, existing
+        def read() -> tuple[dict[str, str], set[Path]]:
+            """The results for the Traefiks that still run, and the directories that have a file."""
+            with_file = set(filter(self._files.has_configuration, directories))
+            results = {ident: why_withheld(pid) for ident, pid in pids.items()}
+            return {ident: why for ident, why in results.items() if why is not None}, with_file
 
-        found, allowed = await asyncio.to_thread(read)
-        known = self._withheld | {ident: why for ident, why in found.items() if why is not None}
-        self._withheld = {each.id: known[each.id] for each in unlabelled if each.id in known}
-        refused = set[Path]()
-        for each in traefiks:
-            # A reason refuses its directories, "" allows them, and None means that it is not known yet.
-            why = self._withheld.get(each.id) if each in unlabelled else ""
-            if why is not None:
-                (refused if why else allowed).update(self._mounted(each))
+        reasons, with_file = await asyncio.to_thread(read)
+        known = self._withheld | reasons  # a stopped Traefik keeps its last result
+        self._withheld = {traefik.id: known[traefik.id] for traefik in unlabelled if traefik.id in known}
+        allowed, refused = set(with_file), set[Path]()
+        for traefik in traefiks:
+            why = self._withheld.get(traefik.id)  # None: its static configuration has not been read
+            if traefik not in unlabelled or why == "":
+                allowed.update(self._mounted(traefik))
+            elif why:
+                refused.update(self._mounted(traefik))
         return self._directories.keys() - (allowed - refused)
 
     def _forget_lost_hosts(self, names: Nameserver) -> None:
@@ -285,6 +289,10 @@ class FileProvider:
         conflicts: set[str] = set()  # ``served_configuration`` fills it
         data = encode(served_configuration(by_host, catalog, names.is_learning, conflicts))
         return _Encoded(data, inputs, conflicts)
+
+
+def _has_constraints_label(traefik: ContainerInfo) -> bool:
+    return any(map(is_label, {**traefik.labels.own, **traefik.labels.inherited}))
 
 
 def _reachable(backends: tuple[Backend, ...], networks: Set[str]) -> Iterator[Labelled]:

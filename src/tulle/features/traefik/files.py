@@ -93,7 +93,7 @@ def _update(file: Path, data: bytes, mode: int) -> None:
 
     There is no fsync, because a failover must not wait for the disk.
     """
-    is_ours = path_exists(file) and file.lstat().st_mode == stat.S_IFREG | mode
+    is_ours = path_exists(file) and file.lstat().st_mode == (stat.S_IFREG | mode)
     current = file.read_bytes() if is_ours else b""
     padded = data.ljust(len(current))  # the overwrite below may have left trailing spaces
     if padded == current:

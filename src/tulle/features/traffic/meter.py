@@ -37,10 +37,10 @@ SUBJECT = Subject("traffic", NoneType, HostTraffic)
 
 INTERVAL = 1.0
 """Seconds for which traffic is measured if there was no recent request."""
-MIN_INTERVAL, MAX_INTERVAL = 0.5, 5.0
-"""In seconds. A request within ``MIN_INTERVAL`` of the last measurement gets the same result. After more than
-``MAX_INTERVAL``, the interval is too long to show the present traffic, so a new one begins.
-"""
+MIN_INTERVAL = 0.5
+"""A request within so many seconds of the last measurement gets the same result."""
+MAX_INTERVAL = 5.0
+"""An interval of more seconds is too long to show the present traffic, so a new one begins."""
 IDLE_TIMEOUT = 60.0
 """Seconds without a request after which the counts by pair are no longer kept."""
 MAX_PARTNERS = 1000
@@ -108,10 +108,12 @@ class TrafficMeter:
     async def _measure_here(self) -> HostTraffic:
         async with self._lock:
             if monotonic() - self._interval_start > MAX_INTERVAL:
-                self._end_interval()
+                self._end_interval()  # and discard its result
                 await asyncio.sleep(INTERVAL)
             if monotonic() - self._interval_start >= MIN_INTERVAL:
-                self._latest = self._describe(await self._container_rows(), *self._end_interval())
+                rows = await self._container_rows()
+                pairs, peers, seconds = self._end_interval()
+                self._latest = self._describe(rows, pairs, peers, seconds)
             return self._latest
 
     def _end_interval(self) -> tuple[dict[Pair, PairTraffic], dict[PeerName, Volume], float]:
@@ -173,7 +175,7 @@ class TrafficMeter:
                 by_partner[Pair(pair.target, pair.source)].add_received(traffic)
                 by_container[pair.target].add_received(traffic)
             ends = (pair.source, traffic.source_address), (pair.target, traffic.target_address)
-            ip_of.update((mac, ip) for mac, ip in ends if any(ip))
+            ip_of.update((mac, ip) for mac, ip in ends if any(ip))  # zeros mean that it is unknown
         networks = {mac_bytes(endpoint.mac): endpoint.network for endpoint in self._kernel.veths.endpoints}
         partners = Partners(self._runner.node, self._kernel.path, self._kernel.bridge.mac, here)
         found = {

@@ -107,9 +107,8 @@ class PolicyCompiler:
         port_sets: dict[str, frozenset[int]] = {}
         isolated = {direction: self._unknown_sandboxes() for direction in DIRECTIONS}
         for translation in self._translations.values():
-            if subjects := self._members(
-                translation.subjects, translation.selection
-            ):  # it selects a pod here
+            subjects = self._members(translation.subjects, translation.selection)
+            if subjects:  # it selects a pod here
                 policies |= translation.policies
                 for policy in translation.policies.values():
                     isolated[policy.direction] |= subjects
@@ -150,13 +149,15 @@ class PolicyCompiler:
                 self._selections[name] = definition, self._index.selected(definition)
             return self._selections[name][1]
         if name not in self._port_names:
-            self._port_names[name] = definition, _ports(definition, self._last_holders, self._last_holders)
+            members = _ports(definition, addresses=self._last_holders.keys(), holders=self._last_holders)
+            self._port_names[name] = definition, members
         return self._port_names[name][1]
 
     def _update_sets(self) -> None:
         """Bring the cached sets up to date: test only the changed addresses, and toggle (``^``) the members
-        that are wrong. Also record these addresses for ``take_address_changes``."""
-        changed, self._changed, holders = self._changed, set(), self._index.holders
+        that are wrong."""
+        changed, self._changed = self._changed, set()
+        holders = self._index.holders
         if len(changed) > MAX_SINGLE_UPDATES:
             self._selections, self._port_names = {}, {}
         affected = (known.get(address) for known in (holders, self._last_holders) for address in changed)
@@ -170,8 +171,12 @@ class PolicyCompiler:
         for name, (port, members) in self._port_names.items():
             if difference := _ports(port, changed, self._last_holders) ^ _ports(port, changed, holders):
                 self._port_names[name] = port, members ^ difference
+        self._record_holders(changed)
+
+    def _record_holders(self, changed: set[int]) -> None:
+        """Update ``_last_holders``, and note the changes for ``take_address_changes``."""
         for address in changed:
-            former, holder = self._last_holders.pop(address, None), holders.get(address)
+            former, holder = self._last_holders.pop(address, None), self._index.holders.get(address)
             if former is not None and (holder is None or holder.runtime_uid != former.runtime_uid):
                 self._released[address] = former
             if holder is not None:

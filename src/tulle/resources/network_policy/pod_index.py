@@ -75,7 +75,7 @@ class PodIndex:
         return affected
 
     def set_flannel_subnets(self, subnets: Sequence[IPv4Network]) -> set[int]:
-        """Set the subnets that flannel still serves during a migration.
+        """Set the subnets that flannel still serves while the cluster migrates from it to tulle.
 
         This node's pods in them have no sandbox in tulle, so they are treated like the pods of other nodes.
         """

@@ -147,7 +147,7 @@ class Verdict(NamedTuple):
 
 def port_member(address: int, port: int) -> int:
     """A pod's address and a port number as one member of a set in ``Ruleset.port_sets``."""
-    return address << 16 | port
+    return (address << 16) | port
 
 
 def pod_number(address: Address) -> int:

@@ -159,12 +159,16 @@ def _ranges(block: IpBlock) -> Blocks:
 
 
 def _subtract(blocks: Blocks, holes: Sequence[Subnet]) -> Blocks:
+    """The parts of the blocks that are outside all holes."""
     remaining = []
     for block in blocks:
-        kind, start, end, parts = type(block.first), int(block.first), int(block.last), []
-        for first, last in sorted((int(net[0]), int(net[-1])) for net in holes if isinstance(net[0], kind)):
-            parts.append((start, min(first - 1, end)))
-            start = max(start, last + 1)
+        kind = type(block.first)  # IPv4Address or IPv6Address
+        start, end = int(block.first), int(block.last)
+        of_same_version = ((int(net[0]), int(net[-1])) for net in holes if isinstance(net[0], kind))
+        parts = []  # before each hole, and after the last; some may be empty
+        for hole_first, hole_last in sorted(of_same_version):
+            parts.append((start, min(hole_first - 1, end)))
+            start = max(start, hole_last + 1)
         parts.append((start, end))
         remaining += [AddressRange(kind(first), kind(last)) for first, last in parts if first <= last]
     return tuple(remaining)

@@ -2,6 +2,9 @@
 
 The plugin executable forwards its environment and standard input to the daemon, where ``Cni.call`` handles
 them. The plugin prints the response on its standard output.
+
+DEL and GC identify an endpoint by its *place*, a pair: its attachment, which is the container id plus
+``Cni._copy_suffix``, and its interface name.
 """
 
 import os
@@ -109,34 +112,17 @@ class Cni:
             for name in ("CNI_CONTAINERID", "CNI_NETNS", "CNI_IFNAME"):
                 if not environment.get(name):
                     raise CniError(WRONG_ENVIRONMENT, f"{command} needs {name}")
-        # In DEL and GC, ``place`` identifies an endpoint: (container id + ``_copy_suffix``, interface name).
         match command:
             case "ADD":
-                if reason := config.runtime.refusal(self._has_pods, lacks_portmap=not config.portmap):
-                    raise CniError(WRONG_CONFIGURATION, reason)
-                request = connect_request(environment, config)
-                request = replace(request, attachment=f"{request.attachment}{self._copy_suffix(config)}")
-                endpoint = await self._connecting.connect(request)
-                response = result(endpoint, namespace, config, self._connecting.gateways(endpoint.network))
-                if not response.get("dns"):  # the settings of an earlier plugin in the chain stay
-                    response["dns"] = {"search": self._connecting.search_domains()}
-                response["dns"] = response["dns"] | config.dns | config.runtime.resolver_settings()
-                return response
+                return await self._add(environment, namespace, config)
             case "DEL":  # must work even without a namespace, and after an ADD that failed
                 ident, interface = environment.get("CNI_CONTAINERID", ""), environment.get("CNI_IFNAME", "")
                 leaving = (f"{ident}{self._copy_suffix(config)}", interface)
                 await self._connecting.disconnect_if(CNI, config.network, lambda place: place == leaving)
             case "CHECK":
                 await self._check(visible_namespace(environment), environment["CNI_IFNAME"], config)
-            case "GC":  # remove this configuration's endpoints that the runtime no longer has
-                if config.valid is not None:
-                    copy = self._copy_suffix(config)
-                    valid = {(f"{record.container}{copy}", record.interface) for record in config.valid}
-                    await self._connecting.disconnect_if(
-                        CNI,
-                        config.network,
-                        lambda place: place not in valid and _copy_suffix_in(place[0]) == copy,
-                    )
+            case "GC":
+                await self._collect_garbage(config)
             case "STATUS":
                 if reason := self._connecting.unavailable():
                     raise CniError(NOT_AVAILABLE, reason)
@@ -145,6 +131,35 @@ class Cni:
             case _:
                 raise CniError(WRONG_ENVIRONMENT, f"CNI_COMMAND {command[:20]!r} is not known")
         return None
+
+    async def _add(
+        self, environment: Mapping[str, str], namespace: str, config: Configuration
+    ) -> dict[str, Any]:
+        if reason := config.runtime.refusal(
+            limits_bandwidth=self._has_pods, lacks_portmap=not config.portmap
+        ):
+            raise CniError(WRONG_CONFIGURATION, reason)
+        request = connect_request(environment, config)
+        request = replace(request, attachment=f"{request.attachment}{self._copy_suffix(config)}")
+        endpoint = await self._connecting.connect(request)
+        response = result(endpoint, namespace, config, self._connecting.gateways(endpoint.network))
+        if not response.get("dns"):  # the settings of an earlier plugin in the chain stay
+            response["dns"] = {"search": self._connecting.search_domains()}
+        response["dns"] = response["dns"] | config.dns | config.runtime.resolver_settings()
+        return response
+
+    async def _collect_garbage(self, config: Configuration) -> None:
+        """Remove this configuration's endpoints that the runtime no longer has."""
+        if config.valid is None:
+            return
+        suffix = self._copy_suffix(config)
+        valid = {(f"{record.container}{suffix}", record.interface) for record in config.valid}
+
+        def is_garbage(place: tuple[str, str]) -> bool:
+            attachment, _interface = place
+            return place not in valid and _copy_suffix_in(attachment) == suffix
+
+        await self._connecting.disconnect_if(CNI, config.network, is_garbage)
 
     def _copy_suffix(self, config: Configuration) -> str:
         """A suffix for the container id if a user has copied tulle's configuration under another name.
@@ -237,7 +252,7 @@ def result(
     made = [{"name": endpoint.interface, "mac": endpoint.mac, "sandbox": namespace}, {"name": endpoint.veth}]
     ips, routes = [], {}
     for address in endpoint.all_addresses:
-        ip = {"address": str(address), "interface": len(earlier_interfaces)}
+        ip = {"address": str(address), "interface": len(earlier_interfaces)}  # the index of ``made[0]``
         if config.version.startswith("0."):
             ip["version"] = str(address.version)
         if address.version in gateways and not endpoint.network.internal:

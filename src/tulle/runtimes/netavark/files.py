@@ -150,7 +150,7 @@ class PodmanFiles:
             is_outdated = name in ours and installed[name].get("internal", False) != network.internal
             if is_outdated or (name not in installed and not is_just_removed):
                 self._files.change(path, podman_network(name, network))
-        self.offered = {
+        self.offered = {  # including those that were just removed, until ``removed_by_user`` takes them
             name: network
             for name, network in wanted.items()
             if name in offered_before or path_exists(directory / f"{name}.json")

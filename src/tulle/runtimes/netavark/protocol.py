@@ -73,7 +73,9 @@ class Netavark:
                     call = _parse(text, Call)
                     # Disconnect only the endpoint with this container ID and interface name.
                     place = (call.container_id, call.network_options.interface_name)
-                    await self._connecting.disconnect_if(PODMAN, self._network(call.network), place.__eq__)
+                    await self._connecting.disconnect_if(
+                        PODMAN, self._network(call.network), lambda other: other == place
+                    )
                     return True, b""
                 case _:
                     raise UserError(f"{' '.join(arguments)[:60]!r} is not a call of netavark")

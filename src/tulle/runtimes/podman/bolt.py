@@ -4,6 +4,9 @@ The file is a B+ tree of pages. A value can be a bucket, which is another such t
 ``Page``, ``Meta``, ``InBucket`` and the page elements in bbolt's internal/common.
 
 The structures in the file refer to pages by number. In the functions, ``page`` is a page's byte offset.
+A page has this layout, in which each element has the distance from itself to its key:
+
+    header | element 0 | element 1 | ... | key 0, value 0 | key 1, value 1 | ...
 """
 
 import fcntl
@@ -58,7 +61,9 @@ def read_buckets(
         page_size, root = _root(data)
         found = []
         outer = _descend(data, page_size, root, [bucket])
-        for _, value in () if outer is None else _items(data, page_size, outer):
+        if outer is None:
+            return []
+        for _, value in _items(data, page_size, outer):
             page = _page_of(data, page_size, value.start)
             values = [_value(data, page_size, page, [key]) or b"{}" for key in keys]
             found.append((values, _contents(data, page_size, page, [inner]) or {}))
@@ -98,7 +103,8 @@ def _root(data: mmap.mmap) -> tuple[int, int]:
 def _page_of(data: mmap.mmap, page_size: int, bucket: int) -> int:
     """The offset of the tree of the bucket at this offset."""
     root: int = _BUCKET.unpack_from(data, bucket)[0]
-    return page_size * root or bucket + _BUCKET.size  # a root of 0 marks an inline bucket
+    inline_page = bucket + _BUCKET.size
+    return (page_size * root) or inline_page  # a root of 0 marks an inline bucket
 
 
 def _descend(data: mmap.mmap, page_size: int, page: int, path: Sequence[bytes]) -> int | None:
@@ -136,11 +142,15 @@ def _elements(data: mmap.mmap, page_size: int, page: int) -> Iterator[tuple[byte
     """Each key of one page, with its value's position (in a leaf) or its child's offset (in a branch)."""
     flags, count = _PAGE.unpack_from(data, page)
     element = _BRANCH if flags & _IS_BRANCH else _LEAF
-    for at in range(page + _PAGE.size, page + _PAGE.size + count * element.size, element.size):
+    for index in range(count):
+        at = page + _PAGE.size + index * element.size
         distance, key_size, size_or_child = element.unpack_from(data, at)
-        end = at + distance + key_size
-        key = data[at + distance : end]
-        yield key, slice(end, end + size_or_child) if element is _LEAF else page_size * size_or_child
+        key_start = at + distance
+        key_end = key_start + key_size
+        if element is _LEAF:
+            yield data[key_start:key_end], slice(key_end, key_end + size_or_child)
+        else:
+            yield data[key_start:key_end], page_size * size_or_child
 
 
 def _find(data: mmap.mmap, page_size: int, page: int, key: bytes) -> slice | None:
@@ -151,7 +161,7 @@ def _find(data: mmap.mmap, page_size: int, page: int, key: bytes) -> slice | Non
             if isinstance(value_or_child, slice):
                 if stored_key == key:
                     return value_or_child
-            elif stored_key <= key:
+            elif stored_key <= key:  # a branch has the first key of each child, in order
                 below = value_or_child
         if below is None:
             break

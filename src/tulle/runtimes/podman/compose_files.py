@@ -12,10 +12,14 @@ PyYAML is slow to import and to run, and refuses a few files that Compose accept
 import os
 import re
 from collections.abc import Iterable, Iterator, Mapping
+from typing import TYPE_CHECKING
 
 from tulle.host.system.foreign_files import read_text
 from tulle.networks.options import CLOSED, is_default_deny
 from tulle.resources.labels import PROJECT
+
+if TYPE_CHECKING:
+    from tulle.runtimes.podman.compose_yaml import NetworkDefinition
 
 _PODMAN_COMPOSE = "io.podman.compose.project"
 """A label of podman-compose, which calls Podman's own command, and so keeps the options."""
@@ -24,8 +28,8 @@ _ROOTS = ("", "/proc/1/root")
 _DESCRIPTORS = ("/dev/fd/", "/dev/std", "/proc/")
 """Paths of Compose's own file descriptors, as with ``-f <(...)``. Here they would open the daemon's files."""
 _INCLUDE = re.compile(r"""\binclude["']?\s*:""")
-MAX_FILES, MAX_SIZE = 200, 1 << 20
-"""A project with more files, or more bytes in a file, counts as unreadable."""
+MAX_FILES = 200  # a project with more files is treated as unreadable
+MAX_SIZE = 1 << 20  # likewise for the bytes in a file
 
 
 def dropped(labels: Mapping[str, str]) -> int | None:
@@ -64,31 +68,44 @@ def _included(text: str, directory: str) -> Iterator[tuple[str, str]]:
 
     includes, _ = parse(text)
     for include in includes:
-        paths = [_join(directory, path) for path in include.paths]
+        paths = [_join(directory, path) for path in include.paths]  # the first gives the default directory
         for path in paths:
             yield path, _join(directory, include.project_directory or os.path.dirname(paths[0]))
 
 
 def _count_dropped(texts: Iterable[str]) -> int:
-    """See ``dropped``. The order of the files is ignored, so a label applies only if no file overrides it."""
+    """The number of default-deny networks; 0 if each one that has the option also has the label."""
     from tulle.runtimes.podman.compose_yaml import parse
 
-    networks = [network for text in texts for network in parse(text)[1]]
-    options: dict[str, set[str]] = {}  # the values of the default-deny option, by network
+    networks: list[NetworkDefinition] = []  # a network appears once for each file that defines it
+    for text in texts:
+        _, defined = parse(text)
+        networks += defined
+    option_values: dict[str, set[str]] = {}  # of the default-deny option, by network name
     for network in networks:
         if is_default_deny(network.options):  # a variable counts as true, so that it fails closed
-            options.setdefault(network.name, set()).add(network.options[CLOSED])
-    by_option, by_label, withdrawn = options.keys(), set[str](), set[str]()
+            option_values.setdefault(network.name, set()).add(network.options[CLOSED])
+    by_option, by_label = option_values.keys(), _denying_by_label(networks, option_values)
+    return 0 if by_option <= by_label else len(by_option | by_label)
+
+
+def _denying_by_label(
+    networks: Iterable[NetworkDefinition], option_values: Mapping[str, set[str]]
+) -> set[str]:
+    """The networks that certainly have default deny as a label.
+
+    The order of the files is ignored, so a label applies only if no file overrides it.
+    """
+    labelled, overridden = set[str](), set[str]()
     for network in networks:
         label = network.labels.get(CLOSED)
         # A label with a variable may be false, unless the option has the very same text.
-        is_unknown = label is not None and "$" in label and options.get(network.name) != {label}
+        is_unknown = label is not None and "$" in label and option_values.get(network.name) != {label}
         if is_default_deny(network.labels) and not is_unknown:
-            by_label.add(network.name)
+            labelled.add(network.name)
         elif label is not None or network.replaces_labels:
-            withdrawn.add(network.name)
-    by_label -= withdrawn
-    return 0 if by_option <= by_label else len(by_option | by_label)
+            overridden.add(network.name)
+    return labelled - overridden
 
 
 def _join(directory: str, path: str) -> str:
@@ -97,7 +114,9 @@ def _join(directory: str, path: str) -> str:
 
 def _read(path: str) -> str | None:
     """The text of a file; None if it cannot be read, for example on a remote client, or if it is a pipe."""
-    for root in _ROOTS if path.startswith("/") and not path.startswith(_DESCRIPTORS) else ():
+    if not path.startswith("/") or path.startswith(_DESCRIPTORS):
+        return None
+    for root in _ROOTS:
         if os.path.isfile(root + path):
             try:
                 text = read_text(root + path, limit=MAX_SIZE + 1)

@@ -59,7 +59,7 @@ def _networks(document: dict[str, Node]) -> Iterator[NetworkDefinition]:
 def _settings(node: Node | None) -> dict[str, str]:
     """Compose accepts a mapping, or a list of ``KEY=VALUE``. A setting that is reset reads as "false"."""
     if isinstance(node, SequenceNode):
-        return dict(_text(item).partition("=")[::2] for item in node.value)
+        return {key: value for key, _, value in (_text(item).partition("=") for item in node.value)}
     return {key: "false" if value.tag == "!reset" else _text(value) for key, value in _mapping(node).items()}
 
 
@@ -67,8 +67,10 @@ def _mapping(node: Node | None) -> dict[str, Node]:
     """A mapping's entries, with its merge keys ``<<`` resolved; empty for any other kind of node."""
     pairs = [(_text(key), value) for key, value in node.value] if isinstance(node, MappingNode) else []
     merged: dict[str, Node] = {}
-    for other in (item for key, value in pairs if key == "<<" for item in reversed(_items(value))):
-        merged |= _mapping(other)
+    for key, value in pairs:
+        if key == "<<":
+            for other in reversed(_items(value)):  # the first of several mappings takes precedence
+                merged |= _mapping(other)
     return merged | {key: value for key, value in pairs if key != "<<"}
 
 

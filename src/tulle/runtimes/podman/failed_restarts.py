@@ -67,7 +67,8 @@ def should_run(config: Config, state: State) -> bool:
     # Only `podman start`, as at boot, stores its error. A restart by the policy stores none.
     if _NETWORK_ERROR.search(state.error):
         return True
-    is_finished = state.exit_code == 0 or 0 < config.restart_retries <= state.restart_count
+    has_no_retries_left = 0 < config.restart_retries <= state.restart_count  # 0 means no limit
+    is_finished = state.exit_code == 0 or has_no_retries_left
     if config.restart_policy == "on-failure" and is_finished:
         return False
     return state.exited_by_itself and not state.stopped_by_user

@@ -38,8 +38,9 @@ from tulle.runtimes.podman import compose_files, readiness, storage
 from tulle.runtimes.podman.database import READ_ERRORS, Config, Database, Networks, State
 from tulle.runtimes.podman.failed_restarts import FailedRestarts, Stopped, awaiting_restart
 
-POLL, IDLE_POLL, ABSENT_POLL = 0.5, 5.0, 60.0
-"""Seconds between polls of Podman's files: with containers on tulle networks, without, and without files."""
+POLL = 0.5  # seconds between polls of Podman's files while it has containers on tulle networks
+IDLE_POLL = 5.0  # the same without such containers
+ABSENT_POLL = 60.0  # the same while Podman has no files
 _ONE_OFF = re.compile(r"_tmp\d+\Z")
 """podman-compose marks the containers of `run` only by their name."""
 
@@ -85,7 +86,7 @@ class PodmanInventory:
             "the state of Podman's containers", self._poll, debounce=POLL, expected=READ_ERRORS
         )
         containers.veths.events.changed.subscribe(Subscriber.PODMAN_INVENTORY, self._endpoint_changed)
-        self._inventory.unlisted.add(Runtime.PODMAN)
+        self._inventory.unlisted.add(Runtime.PODMAN)  # its containers are incomplete until the first poll
 
     async def take_over(self) -> None:
         """Read the containers that were connected before the daemon started."""
@@ -111,6 +112,7 @@ class PodmanInventory:
             self.remove_if_disconnected(container_id)
 
     async def _enter(self, container_id: str, namespace: str, engine: Engine, names: Sequence[str]) -> None:
+        """Put a container into the inventory as connected. ``names``: its name, followed by its aliases."""
         if not is_engine_id(container_id):
             return
         known = self._inventory.get(container_id)
@@ -124,12 +126,8 @@ class PodmanInventory:
             self._databases[container_id], container = found
         except READ_ERRORS as error:
             container = structs.replace(container, labels=Labels(error=unreadable(error)))
-        if known is not None and known.labels.decided:
-            container = structs.replace(container, labels=known.labels)  # its image may be gone by now
         if known is not None:
-            container = structs.replace(container, has_run=known.has_run or container.has_run)
-        if known is not None and known.namespace == namespace:  # it runs already
-            container = structs.replace(container, healthy=known.healthy)
+            container = _with_earlier_facts(container, known, namespace)
         name, has_service_name = next(iter(names), container.name), container.labels.service in names
         self._inventory.put(
             structs.replace(container, name=name, namespace=namespace, has_service_name=has_service_name)
@@ -137,13 +135,15 @@ class PodmanInventory:
         self.check.request()
 
     def _read(self, container_id: str, engine: Engine) -> tuple[Database, ContainerInfo] | None:
-        """Blocking. Raises READ_ERRORS."""
+        """A container and its database; None if no storage has it. Blocking. Raises READ_ERRORS."""
         for database in map(Database, self._storages(container_id, engine)):
             if (config := database.config(container_id)) is not None:
                 healthy = readiness.starts_healthy(config)
                 container = structs.replace(_describe(database, config), healthy=healthy)
-                if container.dropped_default_deny is None and (state := database.state(container_id)):
-                    container = structs.replace(container, has_run=state.has_run)  # the poll may be late
+                compose_files_unreadable = container.dropped_default_deny is None
+                # In that case, ``has_run`` is needed now, and the next poll may be too late.
+                if compose_files_unreadable and (state := database.state(container_id)):
+                    container = structs.replace(container, has_run=state.has_run)
                 return database, _with_networks(container, config, database.networks_of(container_id) or {})
         return None
 
@@ -165,7 +165,7 @@ class PodmanInventory:
     def _endpoint_changed(self, change: Change) -> None:
         if change.after is None and change.before is not None:
             self.remove_if_disconnected(self._inventory.id_of(change.before))
-        elif change.after is not None and change.after.engine.routed:
+        elif change.after is not None and change.after.engine.routed:  # of Podman or a CNI runtime
             container, name = self._inventory.of(change.after), change.after.container.name
             if container is not None and name not in ("", container.name):  # `podman rename`
                 self._inventory.put(structs.replace(container, name=name))
@@ -223,11 +223,13 @@ class PodmanInventory:
             if container is not None and container != known:
                 self._inventory.put(container)
             elif container is None and known and known.runtime is Runtime.PODMAN and not known.namespace:
-                self._inventory.remove(container_id)
-        if Runtime.PODMAN in self._inventory.unlisted:
+                self._inventory.remove(container_id)  # a connected container stays until its teardown
+        if Runtime.PODMAN in self._inventory.unlisted:  # this was the first poll
             self._inventory.unlisted.remove(Runtime.PODMAN)
+            # Notify the inventory's subscribers again. Only now can they conclude that a missing sidecar,
+            # which shares another container's network, has exited.
             for container in filter(None, map(self._inventory.get, found)):
-                self._inventory.put(container)  # again, now that a missing sidecar is known to have exited
+                self._inventory.put(container)
 
     def running(self) -> Running:
         """As of the last poll."""
@@ -266,18 +268,8 @@ class PodmanInventory:
                     container = _describe(database, config)
                 if container is None:
                     continue
-                if container.may_have_data and container.other_mounts is None:  # an earlier release stored it
-                    read = _describe(database, config)
-                    labels = container.labels.with_directory(config.labels or {})
-                    container = structs.replace(
-                        with_data_of(container, read), labels=labels, hostname=read.hostname
-                    )
-                container = structs.replace(container, has_run=state.has_run, pid=state.pid)
-                if not container.namespace:  # a connected container may still be starting: keep its state
-                    container = structs.replace(container, name=config.name, state=RunState.STOPPED)
+                container = _refreshed(container, database, config, state)
                 if state.runs:
-                    if container.labels.error:  # try again
-                        container = structs.replace(container, labels=_describe(database, config).labels)
                     members = snapshot.pods[config.pod] if config.is_infra else [(config, state)]
                     container = _with_state(container, members, errors)
                 found[config.id] = _with_networks(container, config, networks)
@@ -305,8 +297,35 @@ class PodmanInventory:
         return self._snapshots[database.storage]
 
 
+def _with_earlier_facts(container: ContainerInfo, known: ContainerInfo, namespace: str) -> ContainerInfo:
+    """A container that was read again, with the facts that its ``known`` entry has more reliably."""
+    if known.labels.decided:  # they were told apart from the labels of its image, which may be gone by now
+        container = structs.replace(container, labels=known.labels)
+    if known.namespace == namespace:  # it runs already
+        container = structs.replace(container, healthy=known.healthy)
+    return structs.replace(container, has_run=known.has_run or container.has_run)
+
+
 def _has_labels(config: Config) -> bool:
     return any(key == PROJECT or is_declaration(key) for key in config.labels or ())
+
+
+def _refreshed(container: ContainerInfo, database: Database, config: Config, state: State) -> ContainerInfo:
+    """An entry with the database's current facts, except for the run state and health of a running container.
+
+    Blocking.
+    """
+    lacks_newer_fields = container.may_have_data and container.other_mounts is None
+    if lacks_newer_fields:  # an earlier release of tulle has stored this entry
+        read = _describe(database, config)
+        labels = container.labels.with_directory(config.labels or {})
+        container = structs.replace(with_data_of(container, read), labels=labels, hostname=read.hostname)
+    container = structs.replace(container, has_run=state.has_run, pid=state.pid)
+    if not container.namespace:  # a connected container may still be starting: keep its state
+        container = structs.replace(container, name=config.name, state=RunState.STOPPED)
+    if state.runs and container.labels.error:  # try again to read the labels
+        container = structs.replace(container, labels=_describe(database, config).labels)
+    return container
 
 
 def _with_networks(container: ContainerInfo, config: Config, networks: Networks) -> ContainerInfo:
@@ -330,8 +349,8 @@ def _with_state(container: ContainerInfo, members: readiness.Members, errors: li
 
 
 def _describe(database: Database, config: Config) -> ContainerInfo:
-    """Blocking."""
-    binds = [
+    """A new inventory entry, from a container's configuration. Blocking."""
+    binds = [  # those of the user, without Podman's own
         mount
         for mount in config.spec.mounts or ()
         if mount.type == "bind" and mount.destination in (config.user_volumes or ())
@@ -397,7 +416,7 @@ def read_labels(database: Database, config: Config) -> Labels:
         merged = merged | of_pod
     else:
         merged = {key: value for key, value in merged.items() if of_pod.get(key) != value}
-    if (labels := Labels.unread(merged)).decided:
+    if (labels := Labels.unread(merged)).decided:  # no label requires a comparison with the image
         return labels
     try:
         of_image = database.image_labels(config.image_id) if config.image_id else []

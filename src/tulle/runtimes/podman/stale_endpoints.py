@@ -50,11 +50,11 @@ class StaleEndpoints:
         for record in filter(self._is_podman, self._containers.attachments):
             if self._podman.is_connecting(record.runtime_id):
                 retry = POLL  # waiting for its lock would delay all other starts
-            # ``record.container.id`` is tulle's id of the namespace, ``runtime_id`` Podman's container id.
             elif not polled.get(record.runtime_id, State()).has_any(record.addresses):
-                async with self._containers.veths.locks.of(record.container.id):
-                    await self._reconcile_namespace(record.container.id)
-                    if not self._containers.attachments.of(record.container.id):
+                namespace = record.container.id  # tulle's id; ``runtime_id`` is Podman's container id
+                async with self._containers.veths.locks.of(namespace):
+                    await self._reconcile_namespace(namespace)
+                    if not self._containers.attachments.of(namespace):
                         self._podman.remove_if_disconnected(record.runtime_id)
         return retry
 
@@ -71,8 +71,10 @@ class StaleEndpoints:
             raise UserError(unreadable(error)) from error
         unconfirmed = [record for record in records if not state.has_any(record.addresses)]
         # If Podman has none of the addresses, the whole container may have exited.
-        if unconfirmed == records and await uncancelled(self._containers.end_if_gone(namespace)):
-            return
+        if unconfirmed == records:
+            has_ended = await uncancelled(self._containers.end_if_gone(namespace))
+            if has_ended:
+                return
         for record in unconfirmed:
             network = self._network_of(record)
             if listed is not None and network is not None and not self._is_listed(record, network, listed):

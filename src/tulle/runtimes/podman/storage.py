@@ -101,6 +101,7 @@ def in_use() -> Iterator[Storage]:
             user_ids = (process / "status").read_text().partition("\nUid:")[2].split()
             if user_ids[:1] != ["0"] or os.readlink(process / "ns/pid") != own_namespace:
                 continue
+            # conmon has each of Podman's arguments behind this flag.
             arguments = [word for word in command_line(process) if word != "--exit-command-arg"]
             variables = (
                 word.partition("=") for word in os.fsdecode((process / "environ").read_bytes()).split("\0")
@@ -144,7 +145,7 @@ def _section(file: Path, name: str) -> dict[str, Any]:
 
 @lru_cache(maxsize=32)
 def _parsed(file: Path, _changed: int) -> dict[str, Any]:
-    """Cached, because the files are polled, and the files of distributions have hundreds of lines."""
+    """Cached by modification time, because the files are polled, and may have hundreds of lines."""
     try:
         return tomllib.loads(file.read_text(errors="replace"))
     except tomllib.TOMLDecodeError as error:

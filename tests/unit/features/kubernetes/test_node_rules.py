@@ -10,7 +10,7 @@ import pytest
 from testlib.problem_codes import provoked
 from tulle.config.options import FlagError, parse_options
 from tulle.features.kubernetes.nodes import departed_peers, may_bootstrap, peer_addresses
-from tulle.features.kubernetes.pods import next_address
+from tulle.features.kubernetes.pod_addresses import next_address
 from tulle.features.kubernetes.registry import Registration, claim_entry, peer_entry
 from tulle.ipam.ring import Range
 from tulle.mesh.peername import PeerName

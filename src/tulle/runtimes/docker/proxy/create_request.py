@@ -122,7 +122,7 @@ def _put_helper_first(body: Json, image: Json) -> bool:
             command = words(image, "Cmd")
         if entrypoint is None:
             entrypoint = words(image, "Entrypoint")
-    if entrypoint == [""]:
+    if entrypoint == [""]:  # `--entrypoint ""` removes the image's entry point
         entrypoint = []
     if not entrypoint and not command:
         return False

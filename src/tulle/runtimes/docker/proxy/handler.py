@@ -53,6 +53,7 @@ _HANDLED = re.compile(
     r"(?:/v[0-9.]+)?/(?:(?P<whole>containers/create|commit)"
     r"|containers/(?P<name>[^/]+)/(?P<what>start|restart|json|exec))\Z"
 )
+"""The paths of these requests, after an optional API version. ``json`` is the action of ``inspect``."""
 _METHODS = {"json": "GET"}
 """The HTTP method of each action in ``_HANDLED``, if it is not POST."""
 
@@ -155,9 +156,9 @@ class Handler:
         with self.gate.expect(found.id) as waiting:
             await engine.send(request.with_body(body))
             response = await read_response(engine, request.method)
-            if response.status == 204:
+            if response.status == 204:  # the container was started
                 outcome = await self._start_result(found.id, waiting)
-                if outcome.status:
+                if outcome.status:  # an error
                     response = refusal(outcome.status, outcome.problem)
         await _send_last(response, client)
 
@@ -179,8 +180,8 @@ class Handler:
                 return waiting.result()
             pid = await self._pid(container_id)
             if waiting.done() or self.gate.is_connected(container_id):
-                continue
-            if not pid:
+                continue  # the helper has reached the gate, so its result has come or will come
+            if not pid:  # the container has exited
                 return Outcome()
             if not _is_starting(pid):  # the helper cannot connect, for example because of SELinux
                 return await self._attached_from_outside(container_id)

@@ -196,7 +196,7 @@ class Proxy:
         try:
             if isinstance(address, TcpAddress):
                 client = await self._over_tcp(connection)
-            await self._handler.serve(client, lambda: self._limit.busy(task))
+            await self._handler.serve(client, received=lambda: self._limit.busy(task))
         except OSError as error:
             log.debug("a client of the Docker API proxy is gone: %s", error)
         except UserError as error:

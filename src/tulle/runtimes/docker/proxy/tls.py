@@ -48,7 +48,10 @@ class ServerTls:
         """Whether the TLS options are current. Options that were copied from dockerd expire when it exits."""
         if not self._own.detect_tls:
             return True
-        return self._engine is not None and start_time(self._engine[0]) == self._engine[1]
+        if self._engine is None:
+            return False
+        process, started = self._engine
+        return start_time(process) == started  # another process may have got its ID
 
     async def follow_engine(self, engine_socket: str) -> None:
         """Copy dockerd's TLS options if needed. Raises UserError if ``may_serve`` is still false."""
@@ -69,6 +72,7 @@ class ServerTls:
             copied.pop("tlscacert", None)
         options = ProxyOptions(**copied) if has_tls else ProxyOptions()
         self._context, self._options, self._engine = server_context(options), options, (process, started)
+        # Without a CA and without the user's consent, the proxy does not listen at all.
         if options.tlscacert or not self._own.may_admit_anybody:
             failures.resolved(Code.PROXY_OPEN)
         else:  # warn, because the user may believe that Docker's settings protect the proxy
