@@ -82,7 +82,8 @@ class MembersChannel:
 
     def published(self, peer: PeerName, purpose: str) -> bytes | None:
         """The value that the member with this peer ID has published; None if there is none."""
-        host = self.view.descriptions.get(self.view.keys.get(peer, b""))
+        key = self.view.keys.get(peer, b"")
+        host = self.view.descriptions.get(key)
         if (ephemeral := self.view.ephemeral.get(peer)) is not None and not ephemeral.lease.ended:
             host = ephemeral.description
         return None if host is None else host.values.get(purpose)
@@ -97,7 +98,7 @@ class MembersChannel:
         """Publish what is due."""
         self._store.now = now
         if self._store.seniority.begin(now):  # this host's join time was corrected
-            self._store.changed(sets=True)
+            self._store.changed(sets=True)  # the members depend on it, so compute them again
         self.description.tick(now.mono)
         self._passwords.tick(now)
         self._invitations.tick(now)
@@ -151,7 +152,8 @@ class MembersChannel:
             kinds = INVITATION, EPHEMERAL_INVITATION
             made = {statement.id for statement in received if statement.kind in kinds}
             self._invitations.just_made |= made & fresh
-        if StatementId(HOST, self.own.public, b"") in fresh:  # a newer description with this host's key
+        own_description = StatementId(kind=HOST, signer=self.own.public, slot=b"")
+        if own_description in fresh:  # another host has sent a newer description with this host's key
             self.description.replaced()
         return Merged(self._store.known(received), fresh)
 

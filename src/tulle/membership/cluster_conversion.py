@@ -64,10 +64,10 @@ def join(me: ThisHost, conversion: Conversion, rng: Random, now: Instant) -> lis
     if me.key.public not in keys or any(len(key) != PUBLIC_SIZE for key in keys):
         raise BadMessage("this host is not in the list of members")
     channel = _begin(me, keys, conversion.at, rng, now)
-    name, key = conversion.hosts[0]
-    channel.gatekeeper.admit(PeerName(name), key)
+    author, author_key = conversion.hosts[0]
+    channel.gatekeeper.admit(PeerName(author), author_key)  # so that its statements are accepted
     for payload in conversion.statements:
-        channel.merge("weave", payload, PeerName(name), False, now)
+        channel.merge("weave", payload, sender=PeerName(author), broadcast=False, now=now)
     if channel.gatekeeper.changed_password is None:
         raise BadMessage("this host cannot read the password")
     return _saves(channel, now)

@@ -91,7 +91,7 @@ def awaiting_adoption(statements: Statements, present: Set[bytes]) -> dict[bytes
     needed = {sponsor: Adoption(total % (1 << 62)) for sponsor, total in versions.items()}
     # An adoption applies even after its signer has left. A false adoption can do no more than end leases.
     adopted = {(statement.slot, read(statement, Adoption)) for statement in statements.of(ADOPTION)}
-    return dict(needed.items() - adopted)
+    return dict(needed.items() - adopted)  # both are pairs of a former member and an ``Adoption``
 
 
 @lru_cache(maxsize=CACHE_SIZE)

@@ -16,6 +16,8 @@ Terms in the code:
 - A statement's ``slot`` is its subject, such as the revoked key.
 - The ``view`` has three sets of keys. ``known`` keys were admitted at some time. ``members`` are the known
   keys that are not expelled. ``present`` members have not left or been removed either.
+- A host is *expelled* if it was revoked, or excluded together with a revoked host.
+- The *senior* of two hosts joined first, and has the lower ``rank``.
 """
 
 from collections.abc import Collection, Iterable
@@ -176,17 +178,18 @@ class Gatekeeper:
                 return f"the ephemeral host {ephemeral.nickname} is being removed, or was revoked"
             return f"the peer ID {format_name(name)} belongs to an ephemeral host with another key"
         host = view.descriptions.get(key)
-        if host is not None and host.name != name and host.name in self._passwords.peers:  # in the topology
+        topology = self._passwords.peers
+        if host is not None and host.name != name and host.name in topology:
             return (
                 f"{self._store.label(key)} is connected and has the same key, so one of the two is a copy of"
                 f" the other: {remedies.COPIED_KEY}"
             )
-        known, rank = view.keys.get(name, key), self._store.seniority.rank
-        if known == key or rank(key) < rank(known):  # of two keys with one peer ID, the senior key wins
+        holder, rank = view.keys.get(name, key), self._store.seniority.rank  # the key that has this peer ID
+        if holder == key or rank(key) < rank(holder):  # of two keys with one peer ID, the senior key wins
             return ""
         reset = RESET_NODE if self._me.kubernetes else "run `tulle cluster leave` on the copy"
         return (
-            f"the name {format_name(name)} belongs to a host with the key {fingerprint(known)}, and this one"
+            f"the name {format_name(name)} belongs to a host with the key {fingerprint(holder)}, and this one"
             f" has {fingerprint(key)}. If it is a copy of that host, {reset}."
             " If it is the same host and has lost its key, run `tulle host forget --key"
             f" {format_name(name)}` on another host, and start this host with the current password"
@@ -237,16 +240,20 @@ class Gatekeeper:
         # With its token, a revoked host would be told that the token is used up, instead of the real reason.
         if self.is_revoked(self.own.public):
             return None
-        if self.token is None or (self.changed_password and self.token.is_used):
+        if self.token is None:
             return None
-        return invitation
+        has_served_its_purpose = self.changed_password and self.token.is_used
+        return None if has_served_its_purpose else invitation
 
     def invited_by(self, invitation: bytes, key: bytes) -> bytes:
         """The host key of the member that created the join token with this public key.
 
         b"" if it is unknown, has expired, was cancelled, or was used up by a host with another key.
         """
-        return b"" if self.is_ephemeral else self._invitations.terms(invitation, key)[0]
+        if self.is_ephemeral:
+            return b""
+        creator, _ = self._invitations.terms(invitation, key)
+        return creator
 
     def was_admitted(self) -> None:
         """A member did not know this host, and has accepted its join token."""
@@ -264,7 +271,9 @@ class Gatekeeper:
         elif reason := self.problem or self.refuses(name, key) or self.sponsor.refusal(name, key):
             raise BadMessage(reason)
         else:
-            self.sponsor.publish(Lease(int(name), key, lease, invitation, inviter))
+            self.sponsor.publish(
+                Lease(name=int(name), key=key, seconds=lease, token=invitation, inviter=inviter)
+            )
         if inviter:
             self._invitations.end(invitation, used_by=key)
 
@@ -280,7 +289,16 @@ class Gatekeeper:
             # This host is not a member, and may have accepted an outdated password. Without these fields, the
             # admission stays void even if this host becomes a member again.
             after = knew = share = b""
-        admission = Admission(int(name), after, invitation, knew, wall, removed, inviter, share)
+        admission = Admission(
+            name=int(name),
+            after=after,
+            invitation=invitation,
+            knew=knew,
+            at=wall,
+            removals=removed,
+            inviter=inviter,
+            password_share=share,
+        )
         store.make_statement(ADMISSION, key, write(admission), version=wall)
 
     def evidence(self, key: bytes) -> bytes:
@@ -300,7 +318,7 @@ class Gatekeeper:
             room -= revocation.size
             if room >= 0 and revocation.slot in self.view.sets.revoked:
                 proof.append(revocation)
-        return encode(proof)[0] if proof else b""
+        return encode(proof)[0] if proof else b""  # only the first message is sent
 
     def receive_evidence(self, statements: bytes, sender: bytes) -> None:
         """Store the ``evidence`` of the host with the key ``sender``; may be empty. Raises BadMessage.
@@ -322,7 +340,8 @@ class Gatekeeper:
         if sender not in self.view.present:
             revocations = self._revocations_by_known_keys(received)
             members = self._store.members_with(revocations)
-            if revocations and sender in members and (self.own.public in members or self._asks_to_join):
+            restores_sender = bool(revocations) and sender in members
+            if restores_sender and (self.own.public in members or self._asks_to_join):
                 self._store.receive(revocations)
 
     def revocation(self, key: bytes) -> bytes:

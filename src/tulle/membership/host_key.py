@@ -22,7 +22,8 @@ SEED_SIZE = 32
 PUBLIC_SIZE = 32
 SIGNATURE_SIZE = 64
 
-_GROUP, _GROUPS = 4, 8  # a fingerprint has 8 groups of 4 characters
+_FINGERPRINT_BYTES = 20  # 32 characters in Base32
+_GROUP = 4  # the characters between two hyphens
 
 
 class HostKey:
@@ -71,9 +72,8 @@ def verify(public: bytes, context: bytes, message: bytes, signature: bytes) -> b
 
 def fingerprint(public: bytes) -> str:
     """The fingerprint of a key: ``abcd-efgh-...``, 160 bits of its hash in Base32."""
-    text = (
-        b32encode(sha256(b"tulle host key" + public).digest()[: _GROUP * _GROUPS * 5 // 8]).decode().lower()
-    )
+    digest = sha256(b"tulle host key" + public).digest()[:_FINGERPRINT_BYTES]
+    text = b32encode(digest).decode().lower()
     return "-".join(text[start : start + _GROUP] for start in range(0, len(text), _GROUP))
 
 

@@ -1,7 +1,9 @@
 """The join token that a new host receives: the peer ID and key of the inviting host, and a secret.
 
 The code calls a join token an *invitation*. Its text is "tulle1", followed by those three fields and a
-checksum in Base64.
+checksum in Base64. The sizes are bytes:
+
+    peer ID 6 | host key 32 | secret 16 | "eph" (only for ephemeral hosts) | checksum 3
 
 A key pair is derived from the secret (``Invitation.proof``). The members gossip only its public key, so they
 can verify the join token, but cannot use it themselves.
@@ -36,7 +38,9 @@ _EPHEMERAL = b"eph"
 NEEDS_NEW_HOST = (
     "a host cannot change between permanent and ephemeral; run `tulle cluster leave`, and then `tulle join`"
 )
-_SIZE = _NAME_SIZE + _KEY_SIZE + SECRET_SIZE + _CHECK_SIZE
+_SECRET_AT = _NAME_SIZE + _KEY_SIZE
+_SUFFIX_AT = _SECRET_AT + SECRET_SIZE
+_SIZE = _SUFFIX_AT + _CHECK_SIZE  # without the suffix
 
 
 @dataclass(frozen=True, slots=True)
@@ -89,15 +93,16 @@ def parse_invitation(text: str) -> Invitation:
     except Error, ValueError:
         data = b""
     name = PeerName(int.from_bytes(data[:_NAME_SIZE], "big"))
-    suffix = data[_SIZE - _CHECK_SIZE : -_CHECK_SIZE]
+    content, checksum = data[:-_CHECK_SIZE], data[-_CHECK_SIZE:]
+    suffix = content[_SUFFIX_AT:]
     is_complete = len(data) >= _SIZE and suffix in (b"", _EPHEMERAL)
-    if not is_complete or _checksum(data[:-_CHECK_SIZE]) != data[-_CHECK_SIZE:] or name == UNKNOWN_PEER:
+    if not is_complete or _checksum(content) != checksum or name == UNKNOWN_PEER:
         raise UserError(
             "this is not a complete join token: run the whole line that `tulle host invite` printed, or"
             " that command again"
         )
-    key, secret = data[_NAME_SIZE:][:_KEY_SIZE], data[_NAME_SIZE + _KEY_SIZE :][:SECRET_SIZE]
-    return Invitation(name, key, secret, bool(suffix))
+    key, secret = data[_NAME_SIZE:_SECRET_AT], data[_SECRET_AT:_SUFFIX_AT]
+    return Invitation(name, key, secret, is_ephemeral=bool(suffix))
 
 
 def token_id(public: bytes) -> str:

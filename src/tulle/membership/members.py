@@ -12,7 +12,7 @@ A revocation lists the hosts that stay trusted, by their *marks*: the start of t
 *excluded*, unless it is admitted again by a host that knew of the revocation.
 
 A statement's ``knew`` lists the revocations that its signer knew of, and its ``slot`` is the key that it is
-about.
+about. A ``Revoked`` is one revocation: the host ``by`` revokes the host ``key``.
 """
 
 from collections.abc import Iterable, Mapping, Sequence, Set
@@ -47,7 +47,7 @@ from tulle.membership.statement_contents import (
 )
 from tulle.mesh.peername import PeerName
 
-_DIGEST = 8
+_DIGEST_SIZE = 8
 
 
 class MemberSets(NamedTuple):
@@ -176,15 +176,19 @@ def compute_members(
     authors = known | {seniority.owner}  # the owner key is no host, but may revoke
     ignored = set(without)
     signed = [
-        made
-        for made in map(revocation_of, statements.of(REVOCATION))
-        if made.by in authors and made.key in known and made.key != made.by and made not in ignored
+        revocation
+        for revocation in map(revocation_of, statements.of(REVOCATION))
+        if revocation.by in authors
+        and revocation.key in known
+        and revocation.key != revocation.by
+        and revocation not in ignored
     ]
-    # Limit the number of revocations, decide which are valid, and find the void ones that are upheld.
-    revocations = considered((made for made in signed if made.is_readable), seniority.rank)
+    readable = (revocation for revocation in signed if revocation.is_readable)
+    revocations = considered(readable, seniority.rank)  # limits their number
     valid = valid_revocations(revocations, admitted, seniority.rank, seniority.owner)
-    confirmed = confirmed_revocations(signed, valid)
-    # If a host was revoked several times, the first valid revocation names its revoker.
+    confirmed = confirmed_revocations(signed, valid)  # see ``MemberSets.confirmed``
+    # Later entries overwrite earlier ones. So if a host was revoked several times, the first valid
+    # revocation names its revoker.
     revoked = {revocation.key: revocation.by for revocation in (*confirmed, *reversed(valid))}
     unrevoked = known - revoked.keys()
     members = {key for key in unrevoked if all(mark(key) in trusted for trusted in valid.values())}
@@ -261,7 +265,7 @@ def times_removed(statements: Statements, members: Set[bytes], key: bytes) -> in
     """How often this host has left or was removed."""
     removals = contents(statements, REMOVAL, Removal)
     admissions = contents(statements, ADMISSION, Admission)
-    counts = [(signed, removal.number or 1) for signed, removal in removals]
+    counts = [(signed, removal.number or 1) for signed, removal in removals]  # 0.3.3 did not number them
     counts += [(signed, admission.removals) for signed, admission in admissions]
     valid = (count for signed, count in counts if signed.slot == key and signed.signer in members)
     return max(valid, default=0)
@@ -280,13 +284,19 @@ def _gone(
     for statement, admission in admissions:
         if admission.removals and statement.signer in members:
             undone_removals[statement.slot] = max(undone_removals.get(statement.slot, 0), admission.removals)
+
+    def still_applies(removal: Removal, host: bytes) -> bool:
+        undone = undone_removals.get(host, 0)
+        if removal.number:
+            return removal.number > undone
+        # 0.3.3 did not number its removals. Such a removal counts as the first, and also ends with the
+        # host's next description.
+        return not undone and removal.version >= description_versions.get(host, 0)
+
     removed = {
         signed.slot
         for signed, removal in contents(statements, REMOVAL, Removal)
-        if signed.signer in members
-        and (removal.number or 1) > undone_removals.get(signed.slot, 0)
-        # A removal without a number also ends with the host's next description.
-        and (removal.number or removal.version >= description_versions.get(signed.slot, 0))
+        if signed.signer in members and still_applies(removal, signed.slot)
     }
     return removed | {signed.signer for signed, host in described if host.gone}
 
@@ -308,4 +318,4 @@ def _changes_digest(sets: MemberSets, password: CurrentPassword | None) -> bytes
     if not sets.revoked and password is None:
         return b""
     ident = b"" if password is None else password.content.ident
-    return blake2b(ident + marks(sets.revoked), digest_size=_DIGEST).digest()
+    return blake2b(ident + marks(sets.revoked), digest_size=_DIGEST_SIZE).digest()

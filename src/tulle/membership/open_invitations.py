@@ -91,7 +91,15 @@ class OpenInvitations:
         slot = min(slots, key=lambda slot: open_until.get(slot, -math.inf))  # free, or the first to expire
         # The offer lists the revocations that this host knows, so that a later revocation voids the token.
         sets, end = store.view.sets, int(now.wall) + seconds
-        offer = Offer(invitation.proof.public, seconds, marks(sets.revoked), sets.knew, end, reusable, lease)
+        offer = Offer(
+            public=invitation.proof.public,
+            seconds=seconds,
+            after=marks(sets.revoked),
+            knew=sets.knew,
+            end=end,
+            reusable=reusable,
+            lease=lease,
+        )
         # The version is the time. After a restore from a backup, a counter would be lower than the versions
         # that this host has already used for the slot.
         store.make_statement(kind, slot, write(offer), version=int(now.wall))
@@ -108,13 +116,13 @@ class OpenInvitations:
         users = self._users()
         tokens = [
             OpenToken(
-                offer.public,
-                statement.signer,
-                offer.reusable,
-                self._expires_at[offer.public] - now.mono,
-                frozenset(users[offer.public]),
-                offer.lease,
-                offer.seconds,
+                public=offer.public,
+                creator=statement.signer,
+                reusable=offer.reusable,
+                seconds_left=self._expires_at[offer.public] - now.mono,
+                users=frozenset(users[offer.public]),
+                lease=offer.lease,
+                lifetime=offer.seconds,
             )
             for statement, offer in self._valid(now.mono)
         ]
@@ -125,10 +133,10 @@ class OpenInvitations:
 
         Returns (b"", 0) unless the token admits the host with this ``key``.
         """
-        valid = self._valid(self._now, key)
-        return next(
-            ((signed.signer, offer.lease) for signed, offer in valid if offer.public == invitation), (b"", 0)
-        )
+        for statement, offer in self._valid(self._now, key):
+            if offer.public == invitation:
+                return statement.signer, offer.lease
+        return b"", 0
 
     def end(self, invitation: bytes, used_by: bytes = b"") -> None:
         """Cancel a join token, or publish that a host has used it up. A reusable token is never used up."""
@@ -136,7 +144,8 @@ class OpenInvitations:
             if offer.public == invitation and not (used_by and offer.reusable):
                 body = write(TokenEnd(invitation, used_by))
                 version = int(self._store.now.wall)
-                self._store.make_statement(TOKEN_END, statement.signer + statement.slot, body, version)
+                slot = statement.signer + statement.slot  # identifies the offer
+                self._store.make_statement(TOKEN_END, slot, body, version)
 
     def _own_expiry_by_slot(self, now: Instant) -> dict[bytes, float]:
         """When each usable join token of this host expires, by its slot."""
@@ -164,7 +173,7 @@ class OpenInvitations:
         """Whether a token has expired by the monotonic clock or by the wall clock.
 
         The wall clock is checked too, because it may have been behind when the monotonic deadline was
-        computed from it.
+        computed from it. By the wall clock, both the lifetime here and the signed ``end`` must have passed.
         """
         wall_end = max(self._received_at[offer.public] + offer.seconds, offer.end)
         return self._expires_at[offer.public] <= mono or wall_end <= self._store.now.wall
@@ -180,16 +189,20 @@ class OpenInvitations:
         ends = {}
         for public, (statement_id, offer) in offers.items():
             if public not in self._received_at:
-                # An offer that is not brand-new is dated back, so that it expires ``TOLERANCE`` after its
-                # signed ``end`` at the latest. A stored offer may have no ``end``.
-                may_be_old = offer.end and statement_id not in self.just_made
-                begun = min(now.wall, offer.end + TOLERANCE - offer.seconds) if may_be_old else now.wall
-                self._received_at[public] = max(begun, 0.0)
+                self._received_at[public] = self._start_of_lifetime(statement_id, offer, now)
                 self._store.events.append(received_record(public, self._received_at[public]))
             left = offer.seconds - max(now.wall - self._received_at[public], 0.0)
             ends[public] = self._expires_at.get(public, now.mono + left)
         self._expires_at = ends
         self.just_made.clear()
+
+    def _start_of_lifetime(self, statement_id: StatementId, offer: Offer, now: Instant) -> float:
+        """The Unix time from which this host counts the lifetime of an offer that has just arrived."""
+        if not offer.end or statement_id in self.just_made:  # a stored offer may have no ``end``
+            return max(now.wall, 0.0)
+        # The offer may be old. Date it back, so that it expires at most ``TOLERANCE`` after its ``end``.
+        latest_start = offer.end + TOLERANCE - offer.seconds
+        return max(min(now.wall, latest_start), 0.0)
 
     def tick(self, now: Instant) -> None:
         """Set the current time, and withdraw this host's expired tokens."""

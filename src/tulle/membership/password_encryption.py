@@ -29,6 +29,7 @@ _NONCE = bytes(crypto_secretbox_NONCEBYTES)
 
 _SHARE = sealing.KEY_SIZE + sealing.OVERHEAD
 
+# The key of a password:  random (24 bytes) | "knew" | tag (4)
 _RANDOM_SIZE, _TAG_SIZE = 24, 4
 _HAS_TAG = b"knew"
 """The marker between the random part of a key and its tag. Keys from old versions have neither."""
@@ -50,8 +51,9 @@ class Passwords:
         self, password: bytes, generation: int, members: Collection[bytes], sets: MemberSets
     ) -> Statement:
         """Encrypt a new password for these members, in a signed statement."""
-        ident, key, private = (self._rng.randbytes(size) for size in (IDENT_SIZE, sealing.KEY_SIZE, 32))
-        key = self._keys[ident] = _tagged(key, sets.knew)
+        ident = self._rng.randbytes(IDENT_SIZE)
+        key = self._keys[ident] = _tagged(self._rng.randbytes(sealing.KEY_SIZE), sets.knew)
+        private = self._rng.randbytes(32)  # the one-time key that encrypts the shares
         shares = [(mark(member), sealing.seal(private, member, key)) for member in sorted(members)]
         content = Password(
             ident=ident,
@@ -61,12 +63,15 @@ class Passwords:
             shares=b"".join(member + share for member, share in shares if share is not None),
             knew=sets.knew,
         )
-        return sign(self._own, PASSWORD, b"", generation, write(content))
+        return sign(self._own, PASSWORD, slot=b"", version=generation, body=write(content))
 
     def read(self, content: Password) -> bytes | None:
         """Decrypt a password; None if this host has no key for it."""
         key = self._keys.get(content.ident) or self._unseal(content)
-        if key is None or (key.startswith(_HAS_TAG, _RANDOM_SIZE) and key != _tagged(key, content.knew)):
+        if key is None:
+            return None
+        has_tag = key[_RANDOM_SIZE:].startswith(_HAS_TAG)
+        if has_tag and key != _tagged(key, content.knew):  # a copy with another list of revocations
             return None
         try:
             password: bytes = crypto_secretbox_open(content.sealed, _NONCE, key)

@@ -92,9 +92,9 @@ class PasswordManager:
         """Publish a new password for all members."""
         view = self._store.view
         latest = view.password.generation if view.password is not None else 0
-        generation = max(
-            latest + 1, self._store.next_version(StatementId(PASSWORD, self._store.own.public, b""))
-        )
+        # The generation is the statement's version too, so it must also exceed this host's last version.
+        own_statement = StatementId(kind=PASSWORD, signer=self._store.own.public, slot=b"")
+        generation = max(latest + 1, self._store.next_version(own_statement))
         made = self._passwords.make(password, min(generation, MAX_VERSION), view.present, view.sets)
         self._store.broadcast(made)
 
@@ -112,7 +112,9 @@ class PasswordManager:
     def update(self, now: Instant) -> None:
         """After a change, plan to request or replace the password if necessary."""
         store, view = self._store, self._store.view
-        lacks_key = store.is_member and view.password and not self._find_key(view.password.content)
+        lacks_key = False
+        if store.is_member and view.password is not None:
+            lacks_key = not self._find_key(view.password.content)
         self._ask_at = min(self._ask_at, now.mono + ASK_AFTER) if lacks_key else math.inf
         # ``view.password`` is None until the first change, and if revoked hosts know every password.
         must_replace = store.is_member and view.password is None and view.sets.revoked
@@ -152,7 +154,8 @@ class PasswordManager:
                 self._store.changed()
 
     def _find_key(self, content: Password) -> bool:
-        """Whether this host can read the password, if necessary with a key from its admissions."""
+        """Take the password's key from this host's admissions, if it is missing. Returns whether this host
+        can read the password now."""
         if self._passwords.read(content) is not None:
             return True
         own = self._store.own.public
@@ -161,6 +164,7 @@ class PasswordManager:
         return any(self._store_key(content, share) for share in shares if share)
 
     def _store_key(self, content: Password, share: bytes) -> bool:
+        """Decrypt the password's key from a share, and save it. Returns whether the share had that key."""
         key = self._passwords.store_key(content, share)
         if key is not None:
             self._store.events.append(password_key_record(content.ident, key))

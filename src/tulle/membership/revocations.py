@@ -63,7 +63,7 @@ def _trusted_after(
 ) -> Marks:
     """The marks of the hosts that are trusted after this revocation."""
     victim = mark(revocation.key)
-    trusted: set[bytes] = {mark(owner), mark(revocation.by), *revocation.stay - {victim}}
+    trusted: set[bytes] = {mark(owner), mark(revocation.by), *(revocation.stay - {victim})}
     proofs = {revocation.id, victim}  # an author whose ``knew`` has one of these knew of the revocation
 
     def is_trusted_and_informed(statement: Revoked | Admitted) -> bool:
@@ -126,11 +126,16 @@ def confirmed_revocations(revocations: Iterable[Revoked], valid: Mapping[Revoked
     rest of the statement.
     """
     void = {invalid.id: invalid for invalid in revocations if invalid not in valid}
-    found: set[bytes] = set()
-    for revocation, trusted in valid.items() if void else ():
+    if not void:
+        return []
+    confirmed_ids: set[bytes] = set()
+    for revocation, trusted in valid.items():
+        # The void revocations that this revocation lists, and whose authors it does not trust.
         upheld = {ident for ident in revocation.knew & void.keys() if mark(void[ident].by) not in trusted}
-        for later in valid if upheld else ():
+        if not upheld:
+            continue
+        for later in valid:
             if revocation.id in later.knew:  # a later revocation ends a confirmation by not repeating it
                 upheld &= later.knew
-        found |= upheld
-    return [void[ident] for ident in sorted(found)]
+        confirmed_ids |= upheld
+    return [void[ident] for ident in sorted(confirmed_ids)]

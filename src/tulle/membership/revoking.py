@@ -86,14 +86,14 @@ class Revoking:
 
     def __init__(self, store: StatementStore, key: bytes, since: float | None, owner: HostKey | None) -> None:
         own, statements, seniority, before = store.own.public, store.statements, store.seniority, store.view
-        terms = Terms(own, key, since, None if owner is None else owner.public)
+        terms = Terms(own=own, key=key, since=since, owner=None if owner is None else owner.public)
         _check(terms, before, seniority)
         self._store, self._key, self._owner, self._since = store, key, owner, since
-        recent = store.now.wall - DAY if since is None else since  # the start of the suspect time
+        suspect_since = store.now.wall - DAY if since is None else since
 
         # 1. Undo what the new revocation overrules.
         undone, self._sets_after_undo = _undo_revocations(terms, statements, seniority, before.sets)
-        recent_removals = _removals_by(key, recent, statements, seniority)
+        recent_removals = _removals_by(key, suspect_since, statements, seniority)
         # The removals to undo. A removed host may be a lost machine, so hosts other than this one are
         # restored only if the user specifies the time.
         removals = {
@@ -103,11 +103,13 @@ class Revoking:
         undone_view = compute_view(self._sets_after_undo, statements.without(removals), seniority)
 
         # 2. Choose the hosts that stay.
-        candidates = undone_view.present - {key} - _with_new_key(removals, key, before)
+        unrestorable = _with_new_key(removals, key, before)
+        candidates = undone_view.present - {key} - unrestorable
         admitted = _admissions(statements)
         dependents = candidates - _reached_without(key, own, admitted)
         doubtful = dependents - _spared(terms, dependents, admitted, seniority)
-        stay = candidates - {host for host in doubtful if seniority.joined_since(host, recent)}
+        recent_dependents = {host for host in doubtful if seniority.joined_since(host, suspect_since)}
+        stay = candidates - recent_dependents
 
         # 3. Draft the revocation. 4. Sign again what must outlast an expelled signer.
         self._drafts, after = self._outcome(terms, stay | {own})
@@ -118,10 +120,11 @@ class Revoking:
         """The other hosts that leave the cluster. They must be admitted again."""
         self.dependents = dependents & after.present
         """Hosts that were admitted only through the revoked host, and stay."""
-        # A recent host is a newcomer even if it seems senior to the target, which can postdate its own join.
+        # Newcomers are found by their join time, not by comparing their rank with the target's: the target
+        # can claim a later join time, and so make a newcomer seem senior.
         most_senior = min(before.present, key=seniority.rank, default=own)
         others = after.present - {own, most_senior}
-        newcomers = {host for host in others if seniority.joined_since(host, recent)}
+        newcomers = {host for host in others if seniority.joined_since(host, suspect_since)}
         self.suspects = _without_token(newcomers, after.present, admitted, seniority) - dependents
         """Hosts that stay, but may have joined through another host with the revoked host's password."""
         self.restored = after.present - before.present - {own}
@@ -160,7 +163,7 @@ class Revoking:
         member. A revocation with the owner key cannot be undone.
         """
         store, own = self._store, self._store.own.public
-        withdrawn = [
+        withdrawn = [  # the target's admissions, as if it had replaced them with empty statements
             replace(signed, body=b"") for signed in store.of(ADMISSION) if signed.signer == self._key
         ]
         members = _view_with(withdrawn + self._drafts, own, store.statements, store.seniority).sets.members
@@ -184,7 +187,8 @@ class Revoking:
         # This host may repeat another host's revocation, until all members have confirmed that they have it.
         is_done = revoker == store.own.public or (revoker is not None and not store.view.outdated())
         changes_more = self._since is not None and (self.restored or self.excluded)
-        if is_done and not changes_more and (owner is None or revoker == owner.public):
+        adds_owner_key = owner is not None and revoker != owner.public
+        if is_done and not changes_more and not adds_owner_key:
             raise UserError(f"{store.label(key)} is revoked already", 409)
         earlier = {
             statement.slot for statement in store.of(REVOCATION) if statement.signer == store.own.public
@@ -208,6 +212,7 @@ def _check(terms: Terms, view: View, seniority: Seniority) -> None:
 
 
 def _expels(revocation: Revoked, host: bytes, sets: MemberSets) -> bool:
+    """Whether the revocation is valid, and the host is not among those that it leaves trusted."""
     return revocation in sets.in_force and mark(host) not in sets.in_force[revocation]
 
 
@@ -243,7 +248,7 @@ def _removals_by(key: bytes, since: float, statements: Statements, seniority: Se
     return {
         removal.id
         for removal in statements.of(REMOVAL)
-        if removal.signer == key != removal.slot and seniority.joined(action_id(removal.id)) >= since
+        if removal.signer == key and removal.slot != key and seniority.joined(action_id(removal.id)) >= since
     }
 
 
@@ -264,7 +269,12 @@ def _with_new_key(removals: Set[StatementId], revoked: bytes, view: View) -> set
 
 def _admissions(statements: Statements) -> list[_Admitted]:
     return [
-        _Admitted(signed.slot, signed.signer, admission.inviter or signed.signer, bool(admission.invitation))
+        _Admitted(
+            key=signed.slot,
+            signer=signed.signer,
+            by=admission.inviter or signed.signer,
+            has_token=bool(admission.invitation),
+        )
         for signed, admission in contents(statements, ADMISSION, Admission)
     ]
 
@@ -314,20 +324,26 @@ def _is_admitted_only_by(terms: Terms, admitted: list[_Admitted], seniority: Sen
     return bool(ours) and all(terms.key in (edge.signer, edge.by) for edge in ours)
 
 
+def _draft(kind: int, signer: bytes, slot: bytes, body: bytes) -> Statement:
+    """A statement that gets its version and signature only in ``carry_out``."""
+    return Statement(kind=kind, signer=signer, slot=slot, version=0, body=body)
+
+
 def _revocations(terms: Terms, stay: Set[bytes], view: View, sets: MemberSets) -> list[Statement]:
     """The drafts of the revocation: one by this host, and a second by the owner key if that is used."""
     host = view.hosts[terms.key]
     # A host with older Unicode tables finds a new character unprintable, and would ignore the revocation.
     nickname = host.nickname if host.nickname.isascii() else ""
-    body = write(Revocation(int(host.name), nickname, marks(stay), sets.knew))
+    body = write(Revocation(name=int(host.name), nickname=nickname, stay=marks(stay), knew=sets.knew))
     return [
-        Statement(REVOCATION, signer, terms.key, 0, body) for signer in (terms.own, terms.owner) if signer
+        _draft(REVOCATION, signer, slot=terms.key, body=body) for signer in (terms.own, terms.owner) if signer
     ]
 
 
 def _own_admission(own: bytes, statements: Statements, view: View) -> Statement:
     removals = times_removed(statements, view.sets.members, own)
-    return Statement(ADMISSION, own, own, 0, write(Admission(int(view.hosts[own].name), removals=removals)))
+    admission = Admission(name=int(view.hosts[own].name), removals=removals)  # undoes all these removals
+    return _draft(ADMISSION, own, slot=own, body=write(admission))
 
 
 def _readmissions(terms: Terms, after: View, store: StatementStore) -> list[Statement]:
@@ -338,9 +354,10 @@ def _readmissions(terms: Terms, after: View, store: StatementStore) -> list[Stat
     still change that admission.
     """
     signer, trusted = terms.owner or terms.own, after.sets.members | {store.seniority.owner}
+    # For each host that an untrusted signer has admitted: that signer.
     admitters = {signed.slot: signed.signer for signed in store.of(ADMISSION) if signed.signer not in trusted}
     readmissions = []
-    for key in sorted(admitters.keys() & after.present - {signer}):
+    for key in sorted(admitters.keys() & (after.present - {signer})):
         # List only the revocations from before the host joined. A later revocation must still be able to
         # exclude the host, if the user repeats it with ``since``.
         before_it_joined = (earlier for earlier in after.sets.standing if mark(key) not in earlier.stay)
@@ -348,7 +365,7 @@ def _readmissions(terms: Terms, after: View, store: StatementStore) -> list[Stat
             existing = store.statements.all.get(StatementId(ADMISSION, signer, key))
             new = Admission(int(after.hosts[key].name), at=int(store.now.wall), inviter=admitters[key])
             admission = replace((existing and read(existing, Admission)) or new, knew=knew)
-            readmissions.append(Statement(ADMISSION, signer, key, 0, write(admission)))
+            readmissions.append(_draft(ADMISSION, signer, slot=key, body=write(admission)))
     return readmissions
 
 
@@ -364,14 +381,14 @@ def _ephemeral_revocations(own: bytes, after: View, store: StatementStore) -> li
     ends = contents(store.statements, TOKEN_END, TokenEnd)
     revoked = {end.public for signed, end in ends if end.revokes and signed.signer in expelled}
     return [
-        Statement(TOKEN_END, own, key, 0, write(TokenEnd(key, revokes=True)))
+        _draft(TOKEN_END, own, slot=key, body=write(TokenEnd(key, revokes=True)))
         for key in sorted(revoked & leased)
     ]
 
 
 def _view_with(drafts: list[Statement], own: bytes, statements: Statements, seniority: Seniority) -> View:
     """The view that results if these drafts are added to the statements."""
-    together = statements.without(frozenset())
+    together = statements.without(frozenset())  # a copy
     for draft in drafts:
         together.put(draft)
     return compute_view(compute_members(own, together, seniority), together, seniority)

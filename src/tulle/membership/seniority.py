@@ -16,6 +16,8 @@ A machine without a clock battery may start in 1970. When its clock is set, it c
 hosts accept that, because they always accept a later time.
 
 The operator's *owner key* outranks every host. Only the owner key that the first host announces is valid.
+
+All stored or published times are Unix milliseconds. Parameters called ``wall`` are Unix seconds.
 """
 
 import math
@@ -34,10 +36,7 @@ FINAL_AFTER = 600_000
 """Milliseconds after its first start during which a host trusts the join times that other hosts claim."""
 
 JOINED_VALUE, OWNER_VALUE = "joined", "owner"
-"""The names under which a host publishes the time of its first start, and the owner key.
-
-All stored or published times are Unix milliseconds. Parameters called ``wall`` are Unix seconds.
-"""
+"""The names under which a host publishes the time of its first start, and the owner key."""
 
 LATEST = 1 << 50
 """No host joins after this time, whatever it says."""
@@ -60,6 +59,11 @@ class Memory(msgspec.Struct, frozen=True, array_like=True):
     owner: bytes
     joined: Mapping[bytes, int]
     at: int = 0
+
+
+def _is_host_key(key: bytes) -> bool:
+    """Whether a key of the table of join times is a host key, and not the id of a revocation or removal."""
+    return len(key) == PUBLIC_SIZE
 
 
 class Seniority:
@@ -134,7 +138,7 @@ class Seniority:
     def first(self, descriptions: Mapping[bytes, Host]) -> bytes:
         """The host that joined first. Revoked hosts count, but hosts that left voluntarily do not."""
         left = {key for key, host in descriptions.items() if host.gone}
-        hosts = (key for key in self._joined if len(key) == PUBLIC_SIZE and key not in left)
+        hosts = (key for key in self._joined if _is_host_key(key) and key not in left)
         return min(hosts, key=self.rank, default=self._own)
 
     def learn(self, descriptions: Mapping[bytes, Host], members: Set[bytes], now: Instant) -> bool:
@@ -153,9 +157,9 @@ class Seniority:
         if self._is_new and others:
             self._is_new = False
             self._remember(self._own, max(self._joined.get(self._own, 0), self._after(others)))
-        first = descriptions.get(self.first(descriptions))
-        if not self.owner and first is not None:
-            self.set_owner(first.values.get(OWNER_VALUE, b""))
+        first_host = descriptions.get(self.first(descriptions))
+        if not self.owner and first_host is not None:
+            self.set_owner(first_host.values.get(OWNER_VALUE, b""))
         return len(self.events) > events_before
 
     def _learn_claim(self, key: bytes, published: bytes, earliest: int, now: Instant) -> None:
@@ -163,14 +167,17 @@ class Seniority:
 
         A new host's time is raised to ``earliest`` if necessary. A known host's time can only become later.
         """
-        if published.isdigit():
+        has_published_time = published.isdigit()
+        if has_published_time:
             claimed = min(int(published), LATEST)
-        else:  # no time was published: it joined just now, unless the cluster is still being founded
-            claimed = earliest + FINAL_AFTER if earliest else 0
+        elif earliest:  # assume that it joined just now: ``earliest`` is up to ``FINAL_AFTER`` in the past
+            claimed = earliest + FINAL_AFTER
+        else:  # our order is not final yet, so assume that it is a founder
+            claimed = 0
         if key not in self._joined:
             self._heard[key] = now.mono
             self._remember(key, max(claimed, earliest))
-        elif claimed > self._joined[key] and published.isdigit():
+        elif claimed > self._joined[key] and has_published_time:
             self._remember(key, claimed)
 
     def _earliest(self, members: Set[bytes], now: Instant) -> int:
@@ -209,16 +216,16 @@ class Seniority:
         clock_offset = int(wall * 1000) - received.at if received.at else 0
         for key, when in received.joined.items():
             if key == self._own:
-                when = max(when, self._joined.get(key, 0))
-            elif len(key) != PUBLIC_SIZE:  # a revocation or removal, whose time is compared with our clock
+                when = max(when, self._joined.get(key, 0))  # our own join time never becomes earlier
+            elif not _is_host_key(key):  # a revocation or removal, whose time is compared with our clock
                 when += clock_offset
             self._remember(key, min(max(when, 0), LATEST))
         self.set_owner(received.owner)
         self._is_final = True
         self.events.append(joined_record(_FINAL, b""))
 
-    def values(self) -> dict[str, bytes]:
-        """What this host publishes."""
+    def values_to_publish(self) -> dict[str, bytes]:
+        """The values for this host's description: its join time, and the owner key if there is one."""
         published_values = {JOINED_VALUE: str(self._joined.get(self._own, 0)).encode()}
         return published_values | ({OWNER_VALUE: self.owner} if self.owner else {})
 

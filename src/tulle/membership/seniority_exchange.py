@@ -16,7 +16,7 @@ from tulle.membership import password_requests as requests
 from tulle.membership.ephemeral_hosts import EphemeralHost
 from tulle.membership.members import contents
 from tulle.membership.seniority import JOINED_VALUE
-from tulle.membership.statement import ADMISSION, MEMORY, sign
+from tulle.membership.statement import ADMISSION, MEMORY, StatementId, sign
 from tulle.membership.statement_contents import Admission
 from tulle.membership.statement_store import StatementStore
 from tulle.mesh.channel import Unicast
@@ -42,10 +42,11 @@ class SeniorityExchange:
         if now.mono < self._ask_at:
             return
         store, view = self._store, self._store.view
-        self._ask_at = math.inf if store.seniority.is_final(now.wall) else now.mono + self._pause
+        is_final = store.seniority.is_final(now.wall)
+        self._ask_at = math.inf if is_final else now.mono + self._pause
         sources = filter(self._supports_request, self._sources())
         reachable = [key for key in sources if view.hosts[key].name in peers]
-        if reachable and self._ask_at < math.inf:  # infinite: this host's order is final
+        if reachable and not is_final:
             self._pause = min(2 * self._pause, MAX_PAUSE)
             self._asked = reachable[0]
             request = requests.encode(requests.SeniorityRequest(store.own.public))
@@ -62,13 +63,14 @@ class SeniorityExchange:
         if isinstance(message, requests.SeniorityRequest):
             is_known = message.key in store.view.present or self._ephemeral(message.key) is not None
             if is_known and seniority.is_final(store.now.wall):
-                memory = sign(own, MEMORY, message.key, 1, seniority.memory(store.now.wall))
+                memory = sign(own, MEMORY, slot=message.key, version=1, body=seniority.memory(store.now.wall))
                 store.outbox.append(Unicast(src, requests.encode(requests.SeniorityReply(memory))))
         elif isinstance(message, requests.SeniorityReply) and not seniority.is_final(store.now.wall):
             signed = message.memory
-            if signed.id == (MEMORY, self._asked, own.public) and signed.is_genuine():
+            expected = StatementId(kind=MEMORY, signer=self._asked, slot=own.public)
+            if signed.id == expected and signed.is_genuine():
                 seniority.adopt(signed.body, store.now.wall)
-                store.changed(sets=True)
+                store.changed(sets=True)  # the members depend on the order, so compute them again
 
     def _sources(self) -> list[bytes]:
         """The keys of the hosts that may be asked, in order of preference.

@@ -144,18 +144,18 @@ class StatementStore:
         signers = {statement.signer for statement in waiting}
         # A large state arrives in many messages. Computing all members for each would take quadratic time.
         admitted = self._admitted if signers <= self._admitted else self.sets.known
-        known = {self.seniority.owner, *signers & admitted}
+        may_sign = {self.seniority.owner, *(signers & admitted)}
         batch: list[Statement] = []
-        # An admission can make further signers known, so repeat until no statement leaves ``waiting``.
+        # An admission can add further signers, so repeat until no statement leaves ``waiting``.
         while len(batch) != len(waiting):
             batch, waiting = waiting, []
             for statement in batch:
-                if statement.signer not in known:
+                if statement.signer not in may_sign:
                     waiting.append(statement)
                 elif self._accept(statement):
                     fresh.add(statement.id)
                     if statement.kind == ADMISSION:
-                        known.add(statement.slot)  # the admitted key
+                        may_sign.add(statement.slot)  # the admitted key
         self._early = {statement.id: statement for statement in waiting[-MAX_EARLY:]}
         return frozenset(fresh)
 
@@ -169,6 +169,7 @@ class StatementStore:
         return compute_members(self._root, together, self.seniority).members
 
     def _accept(self, statement: Statement) -> bool:
+        """Check a received statement, and store it. Returns whether it is stored now."""
         if not self._statements.is_newer(statement) or self._is_old_password(statement):
             return False
         old = self._statements.all.get(statement.id)
@@ -262,6 +263,7 @@ class StatementStore:
 
     def _forgettable(self, removed: Set[bytes]) -> Set[bytes]:
         """The removed hosts whose statements can be dropped without changing who is a member or revoked."""
+        # Keep the *connectors*: removed hosts in the chains of admissions between the present members.
         hosts = without_connectors(self._statements, removed, self.view.present)
         if not hosts:
             return hosts
@@ -279,7 +281,8 @@ class StatementStore:
         view = self.view
         # Seniority only decides between revocations, and between keys that have the same peer ID.
         has_conflicts = bool(self.of(REVOCATION)) or len(view.keys) < len(view.present)
-        if seniority.learn(view.descriptions, view.sets.members, self.now) and has_conflicts:
+        has_changed = seniority.learn(view.descriptions, view.sets.members, self.now)
+        if has_changed and has_conflicts:
             self.changed(sets=True)
         self.events += seniority.events
         seniority.events.clear()
@@ -289,21 +292,21 @@ class StatementStore:
     def encode_all(self) -> list[bytes]:
         """All statements. Hosts with the same statements return the same bytes."""
         if self._encoded is None:
-            known = self._statements.all
-            self._encoded = encode(known[statement_id] for statement_id in sorted(known))
+            stored = self._statements.all
+            self._encoded = encode(stored[statement_id] for statement_id in sorted(stored))
         return [*self._encoded]
 
     def encode_some(self, keys: Keys) -> list[bytes]:
-        known = self._statements.all
-        return encode(known[statement_id] for statement_id in sorted(known.keys() & keys))
+        stored = self._statements.all
+        return encode(stored[statement_id] for statement_id in sorted(stored.keys() & keys))
 
     def known(self, statements: Iterable[Statement]) -> Keys:
         """The IDs of these statements, as far as this host stores any version of them."""
         return frozenset(self._statements.all.keys() & {statement.id for statement in statements})
 
     def _is_old_password(self, statement: Statement) -> bool:
-        known = self.view.password if statement.kind == PASSWORD else None
-        return known is not None and statement.version < known.generation
+        current = self.view.password if statement.kind == PASSWORD else None
+        return current is not None and statement.version < current.generation
 
     def _drop(self, statement_id: StatementId) -> None:
         self._statements.drop(statement_id)

@@ -44,8 +44,11 @@ DIFFERENT_PASSWORD = (
     " host invite` in that cluster, and run the `tulle join` command that it prints on the host"
 )
 
-_HELLO = weave.PREFIX + bytes((weave.VERSION, VERSION, 1))  # the 1 means: with a password
-_HIGHEST, _FLAG = len(weave.PREFIX) + 1, len(weave.PREFIX) + 2  # offsets of the last two of these bytes
+# A hello:  "weave" | lowest version (1 byte) | highest version (1) | password flag (1) | public key
+_HAS_PASSWORD = 1
+_HELLO = weave.PREFIX + bytes((weave.VERSION, VERSION, _HAS_PASSWORD))
+_HIGHEST_VERSION_AT = len(weave.PREFIX) + 1
+_PASSWORD_FLAG_AT = len(weave.PREFIX) + 2
 _HELLO_SIZE = len(_HELLO) + KEY_SIZE
 
 
@@ -164,12 +167,12 @@ class HostKeySession:
         """Choose the version as soon as enough bytes were received."""
         start = bytes(self._received[:_HELLO_SIZE])
         is_other_protocol = not weave.PREFIX.startswith(start[: len(weave.PREFIX)])
-        is_older = len(start) > _HIGHEST and start[_HIGHEST] < VERSION
-        has_no_password = len(start) > _FLAG and start[_FLAG] != 1
+        is_older = len(start) > _HIGHEST_VERSION_AT and start[_HIGHEST_VERSION_AT] < VERSION
+        has_no_password = len(start) > _PASSWORD_FLAG_AT and start[_PASSWORD_FLAG_AT] != _HAS_PASSWORD
         self._is_weave_net = is_older and not (is_other_protocol or has_no_password)
         if self._is_weave_net and not self._allows_weave_net:
             # Wait for the password flag, because a host without a password gets another error.
-            if len(start) > _FLAG:
+            if len(start) > _PASSWORD_FLAG_AT:
                 raise BadMessage(WEAVE_NET_REFUSED)
         elif is_other_protocol or is_older or has_no_password:
             self._use_version_2()
@@ -234,21 +237,22 @@ class HostKeySession:
 
     def _check_and_admit(self, text: str) -> None:
         """Check the peer ID in the peer's features (``text``), and admit the peer if it is no member yet."""
-        if self._handshake is None:
-            self._check_old_peer(text)
+        if self._handshake is None:  # version 2
+            self._check_version_2_peer(text)
             return
         assert self._handshake.peer is not None
         name, key = self._handshake.peer
         if text != format_name(name):
             raise BadMessage("the peer has two names")
         if name != self._name and not self._members.is_member(name, key):
+            # A peer that has proved neither the password nor a join token was accepted as a member.
             if self._handshake.by_key and not self._handshake.invitation:
                 raise BadMessage("the peer was removed from the cluster during the handshake")
             self._members.admit(name, key, self._handshake.invitation)
-        if self._handshake.is_admitted:
+        if self._handshake.is_admitted:  # the other direction: the peer has accepted this host's join token
             self._members.was_admitted()
 
-    def _check_old_peer(self, text: str) -> None:
+    def _check_version_2_peer(self, text: str) -> None:
         """Reject a peer with Weave Net's handshake if its peer ID belongs to a host with a key."""
         try:
             name = parse_name(text)
