@@ -6,7 +6,8 @@ forwarding tables.
 3. ``routing.is_dirty`` is set, which makes ``routing`` compute the forwarding tables again.
 
 ``transports`` chooses a transport for each link, ``direct_paths`` reaches hosts without a link, and
-``monitoring`` decides which peers to probe.
+``monitoring`` decides which peers to probe. Of the mesh's routes, ``unicast`` has the hosts that frames
+reach, and ``unicast_all`` the hosts that gossip reaches.
 
 In an encrypted cluster, each member has an address *inside* the WireGuard tunnel, which ``is_inside``
 recognizes. Kernel tunnels may then go only to such an address, or to a trusted subnet (``_is_allowed``).
@@ -83,7 +84,9 @@ class NodeDatapath:
         self._mesh = mesh = parts.mesh
         self._vxlan, self._sleeve, self._announced = parts.vxlan, parts.sleeve, parts.addresses
         parts.sleeve.schedule.load = mesh.load
-        self.wireguard = parts.wireguard or WireguardTransport(b"", 0, 0, 0, lambda _: "there is no password")
+        self.wireguard = parts.wireguard or WireguardTransport(
+            own_key=b"", mtu=0, mesh_port=0, uid=0, identify=lambda _: "there is no password"
+        )
         """Without a password, an inert placeholder: it is not among the ``transports``, and has no links."""
         self._wireguard_keys = parts.wireguard_keys
         self._wireguard_members: frozenset[str] = frozenset()  # the members' addresses inside WireGuard
@@ -127,6 +130,7 @@ class NodeDatapath:
         hop = hop_of(self.transports, event.link)
         if hop is not None and hop.transport is TransportKind.VXLAN:
             self.routing.former_neighbours.put(event.peer, hop, now.mono)
+            # A WireGuard tunnel can become a direct path, unless the link was closed for lack of traffic.
             if is_inside(hop.remote_ip) and event.reason is not Planned.IDLE:
                 self.direct_paths.link_lost(event.peer, hop.remote_ip)
         self.transports.link_down(event, now)
@@ -140,8 +144,9 @@ class NodeDatapath:
     def topology_changed(self, now: Instant) -> None:
         """Peers, links or short ids have changed."""
         others = self._mesh.routes.unicast_all.keys() - {self._mesh.self_name}
-        if (since := self.missed_time.update(others, now.mono)) is not None:
-            self._events.append(HostsBack(since))
+        away_since = self.missed_time.update(others, now.mono)  # None unless a host has returned
+        if away_since is not None:
+            self._events.append(HostsBack(away_since))
         for link, choice in self.transports.choices.items():
             short_id = self.short_id_of(choice.neighbour.peer)
             self.routing.is_dirty |= self.transports.short_id_changed(link, short_id, now)
@@ -242,9 +247,9 @@ class NodeDatapath:
         partners = self._peers_of(report.partners)  # they exchange unicast with this host's containers
         routes, direct = self._mesh.routes.unicast, self.direct_paths.hops()
         destinations = partners | self._peers_of(report.bulk)
-        relays = {routes[peer] for peer in destinations if peer in routes and peer not in direct}
-        relays.update(filter(None, map(self.kernel_relay, destinations)))
-        self.monitoring.used(destinations | relays, now)
+        next_hops = {routes[peer] for peer in destinations if peer in routes and peer not in direct}
+        kernel_relays = set(filter(None, map(self.kernel_relay, destinations)))
+        self.monitoring.used(destinations | next_hops | kernel_relays, now)
         needs_more = self._mesh.note_traffic(partners, now)
         if self._relays is not None:
             needs_more |= self._relays.traffic_seen(partners, self.direct_paths.relay_only, now)
@@ -262,11 +267,13 @@ class NodeDatapath:
             self.missed_time.frames_lost(chosen.peer, now.mono)
             self._events.append(Log("warning", f"no frames get through to {who}: {chosen.reason}"))
         else:
-            if (since := self.missed_time.frames_pass(chosen.peer)) is not None:
-                self._events.append(HostsBack(since))
-            instead = "" if before in (None, transport) else f" now, no longer by {before}"
+            away_since = self.missed_time.frames_pass(chosen.peer)  # None unless frames had been lost
+            if away_since is not None:
+                self._events.append(HostsBack(away_since))
+            has_switched = before not in (None, transport)
+            instead = f" now, no longer by {before}" if has_switched else ""
             self._events.append(Log("info", f"frames to {who} go by {transport}{instead}: {chosen.reason}"))
-            self.transport_changes[transport] += bool(instead)
+            self.transport_changes[transport] += 1 if has_switched else 0
         self._let_sleeve_stand_by(chosen.link, transport, now)
         self._mesh.set_established(chosen.link, transport is not None, now)
         self.routing.is_dirty = True
@@ -278,8 +285,8 @@ class NodeDatapath:
         relays no frames. So if this host reaches any host through a relay, the link is marked as not
         established, and routes avoid it.
         """
-        routes = self._mesh.routes.unicast
-        if change.works or any(next_hop != host for host, next_hop in routes.items()):
+        uses_relays = any(next_hop != host for host, next_hop in self._mesh.routes.unicast.items())
+        if change.works or uses_relays:
             self._mesh.set_established(change.link, change.works, now)
             self.routing.is_dirty |= not change.works
 
@@ -301,10 +308,9 @@ class NodeDatapath:
         """Whether a link to the host at this address may open again. The address may be inside WireGuard."""
         if not is_inside(address):
             return self._mesh.connector.expects(address)
-        underlay_address = self.wireguard.outside(address)
-        return (
-            self._mesh.connector.expects(underlay_address) if underlay_address else self._is_allowed(address)
-        )
+        if underlay_address := self.wireguard.outside(address):
+            return self._mesh.connector.expects(underlay_address)
+        return self._is_allowed(address)  # its endpoint is unknown, so it is enough that it is a member
 
     # -- addresses of hosts, and direct paths ----------------------------------------------------------
 

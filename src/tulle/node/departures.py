@@ -96,13 +96,13 @@ class Departures:
         valid = [
             departure
             for departure in received
-            if is_peer(departure.name) and 0 < departure.uid < 1 << 64 and departure.minutes > 0
+            if is_peer(departure.name) and 0 < departure.uid < (1 << 64) and departure.minutes > 0
         ]
-        fresh = {
-            PeerName(departure.name)
-            for departure in valid
-            if self._add(PeerName(departure.name), departure.uid, min(60.0 * departure.minutes, SEARCH), now)
-        }
+        fresh = set()
+        for departure in valid:
+            peer, seconds = PeerName(departure.name), min(60.0 * departure.minutes, SEARCH)
+            if self._add(peer, departure.uid, seconds, now):
+                fresh.add(peer)
         return Merged(frozenset(PeerName(departure.name) for departure in valid), frozenset(fresh))
 
     def receive(self, dialect: str, payload: bytes, src: PeerName, now: Instant) -> None:

@@ -96,7 +96,7 @@ class DirectPaths:
     @classmethod
     def turned_off(cls, mesh: Mesh, sleeve: SleeveTransport) -> DirectPaths:
         """An instance that learns of no peer, and so does nothing."""
-        return cls(mesh, sleeve, None, Random(0), is_on=False)
+        return cls(mesh, sleeve, overlay=None, rng=Random(0), is_on=False)
 
     def adopt(self, tables: Tables) -> None:
         """Note the WireGuard tunnels in an earlier daemon's tables, which ``keys_changed`` takes over."""
@@ -125,11 +125,12 @@ class DirectPaths:
         reachable = self._reached_by_gossip()
         unneeded = {peer for peer in reachable if not self._mesh.needs_link(peer)}
         # Peers that have a link, or need none, get no attempt at a direct path.
-        self._rendezvous.set_peers(reachable, established | unneeded, pending, now)
-        self._rendezvous.request_offers(self._unneeded - unneeded, now)  # these have become needed
+        self._rendezvous.set_peers(reachable, linked=established | unneeded, pending=pending, now=now)
+        newly_needed = self._unneeded - unneeded
+        self._rendezvous.request_offers(newly_needed, now)
         self._linked, self._unneeded = established | pending, unneeded
         if self._kernel_paths is not None:
-            for peer in self._linked:
+            for peer in self._linked:  # a link has its own WireGuard path
                 self._kernel_paths.end(peer, now)
                 self._lost_links.pop(peer, None)
             self.keys_changed(short_ids, now)
@@ -156,7 +157,8 @@ class DirectPaths:
         peer before that key is known. This runs after each change of the keys or of the topology.
         """
         if self._kernel_paths is not None:
-            for peer in self._reached_by_gossip() & (short_ids.keys() - self._linked):
+            without_link = self._reached_by_gossip() & (short_ids.keys() - self._linked)
+            for peer in without_link:
                 if peer in self._lost_links and not self._announces_link(peer):
                     self._kernel_paths.adopt([self._lost_links.pop(peer)])
                 self._kernel_paths.take_over(peer, short_ids[peer], now)
@@ -220,7 +222,7 @@ class DirectPaths:
                 if event.peer in self._sleeve_paths:
                     self._sleeve.check_path(self._sleeve_paths[event.peer].path, now)
                 continue
-            self._close(event.peer, now)
+            self._close(event.peer, now)  # also before ``OpenDirectPath``, which replaces the old path
             if isinstance(event, OpenDirectPath):
                 short_id = short_ids.get(event.peer)
                 path = self._sleeve.open_direct(event.peer, short_id, event.path, event.endpoints, now)
@@ -303,7 +305,7 @@ class DirectPaths:
             status = self._kernel_paths.status(traversal.peer)
             return DirectPathView(traversal, endpoint, status, WireguardTransport.name)
         if direct_path is None or not direct_path.works:
-            return DirectPathView(traversal, None, None)
+            return DirectPathView(traversal, endpoint=None, status=None)
         status = self._sleeve.path_status(direct_path.path)
         return DirectPathView(traversal, direct_path.endpoint, status, self._sleeve.name)
 

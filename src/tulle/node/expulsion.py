@@ -69,7 +69,7 @@ class Expulsion:
     def password_changed(self, now: Instant) -> None:
         """Make the hosts that have no key prove the new password."""
         self._mesh.password_changed(now)
-        self._returned.intersection_update(self._mesh.neighbours)
+        self._returned.intersection_update(self._mesh.neighbours)  # without its link, a peer is refused again
         self._routing.is_dirty = True
 
     def link_up(self, event: LinkUp, now: Instant) -> None:
@@ -88,13 +88,15 @@ class Expulsion:
         refused, before = former - self._returned, self._routing.watch.former_members
         if refused == before:
             return
-        self._routing.watch.former_members, new = refused, refused - before
+        self._routing.watch.former_members = refused
+        new = refused - before
         self._direct_paths.refuse(refused, now)
-        last_addresses = (self._mesh.connector.book.last_links.get(peer) for peer in new)
         # Refuse tunnel packets from their last addresses, unless another host uses such an address by now.
+        last_addresses = (self._mesh.connector.book.last_links.get(peer) for peer in new)  # each (IP, port)
+        last_ips = frozenset(address[0] for address in last_addresses if address is not None)
         in_use = {link.remote[0] for link in self._mesh.links() if link.peer and link.peer not in refused}
-        if addresses := frozenset(address[0] for address in last_addresses if address is not None) - in_use:
-            self._events.append(RefuseSenders(addresses))
+        if refused_ips := last_ips - in_use:
+            self._events.append(RefuseSenders(refused_ips))
         self._mesh.close_refused(lambda peer, _: peer in new, now)
         for peer in new:
             self._forget(peer)

@@ -7,6 +7,9 @@ when it stops replying to them.
 
 A host with a *stale route* is watched too. Such a route exists only because a hung daemon has not reported
 the loss of its links (``stale_routes``).
+
+Of the mesh's routes, ``unicast`` has the hosts that frames reach (*routed*), and ``unicast_all`` the hosts
+that gossip reaches (*connected*).
 """
 
 from tulle.datapath.forwarding import Forwarding
@@ -45,9 +48,8 @@ class FailureWatch:
         self._names, self._events = names, events
         self.former_members: frozenset[PeerName] = frozenset()
         """Removed or expelled hosts. They get no frames, even if others still forward them."""
-        self.routed: frozenset[PeerName] = (
-            frozenset()
-        )  # the hosts with a route at the last ``tables_computed``
+        self.routed: frozenset[PeerName] = frozenset()
+        """The hosts with a route at the last ``tables_computed``."""
         self.hosts = HostStates(parts.mesh.label, names.directory.failed)
         self._stale_routes = StaleRoutes(parts.mesh, parts.versions)
         self._unanswered: set[ShortId] = set()  # the watched hosts that reply to no echoes
@@ -83,7 +85,7 @@ class FailureWatch:
         """Choose the hosts that get echoes, now that there are new forwarding tables."""
         self.routed = frozenset(self._mesh.routes.unicast)
         self._stale_routes.update(now)
-        # The value is True if the echoes must go over relays.
+        # Maps each watched host to whether its echoes must go over relays, as they do on a stale route.
         watched = dict.fromkeys(self._stale_routes.to_probe, True) | self._forwarding.watched()
         has_routes = bool(self.routed or self._direct_paths.hops())
         self._vxlan.watch(watched, now, self._suspects(), has_routes=has_routes)
@@ -112,15 +114,15 @@ class FailureWatch:
         # A placeholder is a peer that others list as a neighbour, but that has not described itself.
         described = mesh.peers().keys() - mesh.placeholders
         answered = {host.short_id for host in self._forwarding.without_daemon() if host.answers}
+        no_echo_replies = {host for host, short_ids in probed.items() if short_ids <= self._unanswered}
         evidence = Evidence(
             known={*described, *probed, *routed} - {mesh.self_name},
             removed=self.former_members,
             connected=set(mesh.routes.unicast_all),
             routed=routed,
             probed=set(probed),
-            answered={host for host, ids in probed.items() if ids & answered},
-            silent={host for host, ids in probed.items() if ids <= self._unanswered}
-            - self._alive_without_echoes(routed),
+            answered={host for host, short_ids in probed.items() if short_ids & answered},
+            silent=no_echo_replies - self._alive_without_echoes(routed),
             hung=mesh.connector.table.hung_daemons(),
         )
         self._events += self.hosts.update(evidence)
@@ -154,7 +156,8 @@ class FailureWatch:
         names expire.
         """
         forgotten = self._names.directory.failed.difference(self.hosts.states)
-        self._names.directory.set_failed(self.hosts.failed.union(filter(self._names.has_names_of, forgotten)))
+        still_named = {host for host in forgotten if self._names.has_names_of(host)}
+        self._names.directory.set_failed(self.hosts.failed.union(still_named))
 
     def restarting(self, now: float) -> frozenset[PeerName]:
         """The hosts whose daemon may only be restarting: their kernel has replied to an echo in the last

@@ -74,7 +74,8 @@ class HostStates:
         transitions = []
         for hosts, state, reason in self._rules(evidence):
             for host in sorted(hosts - states.keys()):
-                states[host], before = state, self.states.get(host)
+                states[host] = state
+                before = self.states.get(host)
                 if before is state:
                     continue
                 if host in evidence.connected or before is None:
@@ -92,7 +93,8 @@ class HostStates:
         """Update ``_failed_earlier``, and return the transition's log line. A joining host gets no line."""
         if host in self._failed_earlier:
             before = HostState.FAILED
-        if before in (None, HostState.CONNECTING, state) or state is HostState.CONNECTING:
+        is_joining = before in (None, HostState.CONNECTING) or state is HostState.CONNECTING
+        if is_joining or before is state:
             return []
         self._failed_earlier.pop(host, None)
         if state is HostState.FAILED:

@@ -42,9 +42,11 @@ _QUICK_REQUESTS, _MAX_DOUBLINGS = 3, 6
 times. The reason: even a grant that does not work adds firewall rules, which slow the sleeve down.
 """
 INQUIRY_INTERVAL = 60.0
+"""Seconds between a relay's inquiries to its clients."""
 IDLE_LIFETIME = 600.0
 """Seconds for which a path outlasts its traffic, as a link of a partial mesh does."""
 _REVIEW_INTERVAL = 10.0
+"""Seconds between checks of all paths and clients, unless ``review_soon`` is called."""
 _RATE_LIMIT = 20, 4.0
 """The limit of received messages: the burst, and the rate per second. Each message may rewrite the kernel's
 tables.
@@ -141,7 +143,8 @@ class KernelRelays(NeighbourUnicasts):
         for peer in sorted(partners & (self._relayed_paths.keys() | relay_only)):
             demand = self._demands.setdefault(peer, _Demand(now.mono))
             demand.used_at = now.mono
-            is_due = self._mesh.self_name < peer and now.mono >= demand.next_request
+            sends_requests = self._mesh.self_name < peer  # step 1: only the end with the lower peer ID does
+            is_due = sends_requests and now.mono >= demand.next_request
             if self._wireguard_paths.works(peer):
                 demand.requests, demand.next_request = 0, -math.inf
             elif is_due and not self._has_direct_endpoint(peer):
@@ -190,6 +193,7 @@ class KernelRelays(NeighbourUnicasts):
             self._next_inquiry = now.mono + INQUIRY_INTERVAL
             connected = sorted(peer for peer in self._clients if peer in self._mesh.neighbours)
             self.outbox.extend(Unicast(peer, pack(_FORMAT, _Inquiry())) for peer in connected)
+        # The mesh must keep these links open, although it sees no traffic on them.
         self._mesh.relay_links = {*self._clients, *(path.relay for path in self._relayed_paths.values())}
         before = self.tables
         self.tables = RelayTables(frozenset(self._relayed_paths.values()), frozenset(self._clients.values()))
@@ -199,6 +203,7 @@ class KernelRelays(NeighbourUnicasts):
 
     def _request(self, peer: PeerName, demand: _Demand, now: Instant) -> None:
         """Ask the next common neighbour in turn to be the relay, beginning with the sleeve's relay."""
+        # Only neighbours that have this channel can be relays.
         common = self._common_neighbours(peer) - self._mesh.neighbours_without(self.name)
         next_hop = self._mesh.routes.unicast.get(peer)
         relays = sorted(common, key=lambda relay: (relay != next_hop, relay))
@@ -213,12 +218,13 @@ class KernelRelays(NeighbourUnicasts):
 
     def _open(self, relay: PeerName, grant: _Grant, now: Instant) -> None:
         """Open the path that a relay has granted, unless it is not needed or the current path still works."""
-        peer, to_relay = grant.peer, self._transport.underlay_ends().get(relay)
+        peer = grant.peer
+        to_relay = self._transport.underlay_ends().get(relay)  # the addresses of our tunnel to the relay
         short_id = next((number for number, owner in self._mesh.short_ids.items() if owner == peer), None)
         needs_no_relay = peer == self._mesh.self_name or self._has_direct_endpoint(peer)
         if to_relay is None or short_id is None or needs_no_relay:
             return
-        if self._wireguard_paths.works(peer):
+        if self._wireguard_paths.works(peer):  # probe it, and use the grant only if that fails
             self._deferred[peer] = _DeferredGrant(relay, grant, now.mono + REQUEST_INTERVAL)
             self._wireguard_paths.check_now(peer, now)
             return

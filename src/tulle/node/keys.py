@@ -14,6 +14,9 @@ public key in advance, and this host still decrypts with its previous private ke
 If a peer's key is missing, relayed frames to it are dropped. The exception is a *keyless* peer, such as Weave
 Net, which is not a member and has never announced a key. Its frames are relayed without end-to-end
 encryption.
+
+The base class ``PeerValues`` gossips the unsigned keys. It keeps them in ``_records``, the topology's peers
+in ``_known``, and a change counter in ``generation``.
 """
 
 import math
@@ -87,14 +90,14 @@ class PublicKeys(PeerValues):
     def tick(self, now: Instant) -> None:
         """When it is due, renew the key pair; ``OVERLAP`` seconds later, drop the previous one."""
         super().tick(now)
-        if self._step_at == math.inf:
+        if self._step_at == math.inf:  # the first tick
             self._schedule_renewal(now.mono)
         if now.mono < self._step_at:
             return
         if not self._previous_private:
             self.renew(now)
         elif self._members.published(self._me, SIGNED) == public_key(self._private):
-            self._previous_private = b""
+            self._previous_private = b""  # the overlap is over
             self.generation += 1
             self._schedule_renewal(now.mono - OVERLAP)  # counted from the last renewal
         else:  # the new key is not published yet: an ephemeral host needs a permanent host for that
@@ -133,12 +136,18 @@ class PublicKeys(PeerValues):
             peer: (key, self._previous_keys[peer]) if peer in self._previous_keys else (key,)
             for peer, key in self._next_keys.items()
         }
-        own = tuple(
-            KeyPair(self._renewals - age, partial(self._shared_secret, private))
-            for age, private in enumerate((self._private, self._previous_private))
-            if private
+        own = [KeyPair(self._renewals, partial(self._shared_secret, self._private))]
+        if self._previous_private:
+            own.append(KeyPair(self._renewals - 1, partial(self._shared_secret, self._previous_private)))
+        command = EncryptEndToEnd(
+            me=self._me,
+            mtu=self._mtu,
+            keys=self._keys,
+            own=tuple(own),
+            keyless=self._keyless,
+            other_keys=other_keys,
+            relay_only=relay_only,
         )
-        command = EncryptEndToEnd(self._me, self._mtu, self._keys, own, self._keyless, other_keys, relay_only)
         before, self._last_command = self._last_command, command
         return [] if command == before else [command]
 
@@ -146,7 +155,8 @@ class PublicKeys(PeerValues):
         return min(super().next_deadline(), self._step_at, *self._awaited_until.values())
 
     def _schedule_renewal(self, since: float) -> None:
-        self._step_at = renewal_time(since, int.from_bytes(public_key(self._private), "little"))
+        random_number = int.from_bytes(public_key(self._private), "little")  # hosts renew at different times
+        self._step_at = renewal_time(since, random_number)
 
     def _publish(self) -> None:
         self._members.publish(SIGNED, public_key(self._private))
@@ -155,7 +165,9 @@ class PublicKeys(PeerValues):
     def _read_keys(self, peers: set[PeerName]) -> None:
         """Update the peers' current, previous and next keys. A peer has renewed if it uses its next key."""
         published = self._members.published
-        before, self._keys = self._keys, {peer: key for peer in peers if (key := published(peer, SIGNED))}
+        before = self._keys
+        self._keys = {peer: key for peer in peers if (key := published(peer, SIGNED))}
+        # A peer's previous key stays while its current key is unchanged. A renewal replaces it.
         unchanged = [peer for peer in self._previous_keys if self._keys.get(peer) == before[peer]]
         renewed = [peer for peer, next_key in self._next_keys.items() if self._keys.get(peer) == next_key]
         self._previous_keys = {peer: self._previous_keys[peer] for peer in unchanged}

@@ -58,7 +58,9 @@ class Monitoring:
         if self._monitors_all:  # also the peers with only a direct path, which the topology does not show
             self._monitored |= mesh.peers().keys()
         self._apply(now)
-        lost_a_link = [peer for peer, links in self._neighbours_of.items() if before.get(peer, links) - links]
+        lost_a_link = [
+            peer for peer, links in self._neighbours_of.items() if peer in before and before[peer] - links
+        ]
         self._check(lost_a_link, now)
         self._next_round = self._schedule.next_round(now.mono) if len(mesh.peers()) > 1 else math.inf
 
@@ -95,6 +97,7 @@ class Monitoring:
         """Let paths without recent traffic become idle."""
         if now.mono < self._next_round:
             return
+        # Half an interval is added so that the result is the following round, not the current one.
         self._next_round = self._schedule.next_round(now.mono + INTERVAL / 2)
         in_use = {peer: until for peer, until in self._in_use_until.items() if now.mono < until}
         if len(in_use) < len(self._in_use_until):

@@ -94,7 +94,9 @@ class OutageChannel:
         fresh = set()
         for report in reports:
             neighbours = frozenset(map(PeerName, report.neighbours))
-            host = Outage(ShortId(report.short_id), PeerName(report.name), now.mono, neighbours)
+            host = Outage(
+                ShortId(report.short_id), PeerName(report.name), heard=now.mono, neighbours=neighbours
+            )
             # Ignore a host that is back in the mesh. Otherwise each peer would drop its report, learn it
             # again as new, and forward it without end.
             if not self._is_in_mesh(PeerName(report.name)) and self._outages.is_new(host):

@@ -63,7 +63,7 @@ class Routing:
         self._transports = transports
         self._direct_paths = direct_paths
         self._events = events
-        self._moves = ShortIdMoves()
+        self._moves = ShortIdMoves()  # finds the peers whose short id has changed between two tables
         self.multicast = Multicast(parts.mesh)
         self.former_neighbours = Kept[Hop](NOTICE)
         """The hops of links that have just closed, perhaps only because the neighbour's daemon has exited.
@@ -101,7 +101,8 @@ class Routing:
         """Compute the tables if that is due, and prune their trees for multicast."""
         if self.is_dirty:
             interval = OWN_INTERVAL_PER_PEER * max(0, len(self._mesh.peers()) - PEERS_WITHOUT_DELAY)
-            self._due = min(self._due, self._computed_at + max(interval, self._mesh.load.batch_interval / 2))
+            overload_interval = self._mesh.load.batch_interval / 2  # 0 unless this host lacks CPU time
+            self._due = min(self._due, self._computed_at + max(interval, overload_interval))
         if now.mono >= self._compute_at:
             self._compute(now)
         pruned = self.multicast.prune(self._forwarding.tables, self._forwarding.without_daemon(), now)
@@ -113,7 +114,8 @@ class Routing:
         """Forget what has expired."""
         self.multicast.channel.tick(now)
         self.watch.allow_for_stall(now)
-        self.is_dirty |= self._forwarding.expire(now) | bool(self.former_neighbours.expire(now.mono))
+        self.is_dirty |= self._forwarding.expire(now)
+        self.is_dirty |= bool(self.former_neighbours.expire(now.mono))
         self.is_dirty |= self.watch.tick(now)
 
     def next_deadline(self) -> float:
@@ -154,7 +156,9 @@ class Routing:
         if direct := self._direct_paths.direct():  # a path that does not work yet needs a hop for its probes
             view = replace(view, direct={**direct, **view.direct})
         tables = self._forwarding.update(view, now)
-        if self.outages.forget_keyless():
+        # After a revocation, a host with neither a daemon nor a key may be the revoked host, and is dropped.
+        has_dropped_hosts = self.outages.forget_keyless()
+        if has_dropped_hosts:
             tables = self._forwarding.update(view, now)
         self.watch.tables_computed(now)
         without_daemon = {host.name for host in self._forwarding.without_daemon() if host.name is not None}

@@ -62,10 +62,10 @@ class StaleRoutes:
         # are due, and for ``relays``: neighbours through which we reach a host that is not overdue.
         routes = self._mesh.routes.unicast
         relays = {via for host, via in routes.items() if host != via and host not in self._overdue}
-        for host in sorted(due.union(*map(self._mesh.routes.neighbours_of, due))):
-            self._mesh.request_heartbeat(
-                host, now, unless_heard_within=DELAY, bypass=host in due or host in relays
-            )
+        due_and_their_neighbours = due.union(*map(self._mesh.routes.neighbours_of, due))
+        for host in sorted(due_and_their_neighbours):
+            bypass = host in due or host in relays
+            self._mesh.request_heartbeat(host, now, unless_heard_within=DELAY, bypass=bypass)
         return any(map(self._needs_probes, due))
 
     def next_deadline(self) -> float:
@@ -76,7 +76,8 @@ class StaleRoutes:
         probe our own neighbours.
         """
         routes = self._mesh.routes
-        return routes.unicast.get(host, host) != host and routes.has_lost_half(host)
+        next_hop = routes.unicast.get(host, host)
+        return next_hop != host and routes.has_lost_half(host)
 
     def _all_handle_echoes(self) -> bool:
         """Whether all hosts run the eBPF programs that handle echoes. Any of them may be on the route."""

@@ -57,8 +57,8 @@ class StartingPods(PeerRecords[_Record]):
 
     def announce(self, pods: Iterable[StartingPod], now: Instant) -> None:
         """Replace the pods of this node."""
-        self._own = _Record(1, tuple(sorted(pods)[:MAX_PODS]))
-        self._announce(now)
+        self._own = _Record(version=1, pods=tuple(sorted(pods)[:MAX_PODS]))
+        self._announce(now)  # gossips ``_own`` with the next version, if the pods have changed
 
     def of_others(self) -> dict[PeerName, tuple[StartingPod, ...]]:
         return {peer: record.pods for peer, record in self._records.items() if peer != self._me}

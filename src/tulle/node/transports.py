@@ -247,7 +247,9 @@ class Transports:
                     self._probe_other_transports(name, event.link, now)
                     if self.chosen(event.link) == name:
                         events.append((name, event))
-                elif not isinstance(event, SendControl) or event.link in self.choices:
+                elif isinstance(event, SendControl) and event.link not in self.choices:
+                    pass  # its link has closed
+                else:
                     events.append((name, event))
         choice_events, self._choice_events = self._choice_events, []
         return [*events, *choice_events, *self._increased_path_mtus(now.mono)]
@@ -305,7 +307,9 @@ class Transports:
         best, before = choice.best(now.mono), choice.chosen
         if best != before:
             choice.chosen = best
-            change = TransportChanged(link, choice.neighbour.peer, choice.last, best, reason)
+            change = TransportChanged(
+                link, choice.neighbour.peer, before=choice.last, transport=best, reason=reason
+            )
             choice.last = best or choice.last
             self._choice_events.append((best or before or "", change))
         self._reviews.plan(link, choice.next_review())

@@ -41,6 +41,11 @@ class _Path(msgspec.Struct):
     kept_until: float = 0.0  # a path that is not found may take until this monotonic time to begin working
 
 
+def _not_found(short_id: ShortId, now: Instant) -> _Path:
+    """A new path to a peer that the sleeve does not reach."""
+    return _Path(short_id, found=False, kept_until=now.mono + INHERITED_LIFETIME)
+
+
 class WireguardDirectPaths:
     """Opens and closes these paths in the WireGuard ``transport``, which probes them.
 
@@ -69,7 +74,7 @@ class WireguardDirectPaths:
     def use_relay(self, peer: PeerName, short_id: ShortId, alias: UdpAddress, now: Instant) -> None:
         """Send to this peer through a kernel relay, which forwards what is sent to the endpoint ``alias``."""
         self.found(peer, short_id, alias, now)
-        self._paths[peer] = _Path(short_id, False, now.mono + INHERITED_LIFETIME)
+        self._paths[peer] = _not_found(short_id, now)  # ``found`` has only set the endpoint
 
     def check_now(self, peer: PeerName, now: Instant) -> None:
         """Probe the path, even if it is idle."""
@@ -96,15 +101,17 @@ class WireguardDirectPaths:
 
         Call this once the mesh reaches the peer through other hosts, and so knows its short id.
         """
-        address = self._transport.address_of(peer) if self._inherited and peer not in self._paths else ""
+        if not self._inherited or peer in self._paths:
+            return
+        address = self._transport.address_of(peer)
         if address in self._inherited:
             self._inherited.discard(address)
-            self._begin(peer, _Path(short_id, False, now.mono + INHERITED_LIFETIME), None, now)
+            self._begin(peer, _not_found(short_id, now), endpoint=None, now=now)
 
     def rejoin(self, peer: PeerName, short_id: ShortId, endpoint: UdpAddress, now: Instant) -> Hop | None:
         """Open a path to a host without a daemon, whose kernel knows this host from an earlier run."""
         if peer not in self._paths:
-            self._begin(peer, _Path(short_id, False, now.mono + INHERITED_LIFETIME), endpoint, now)
+            self._begin(peer, _not_found(short_id, now), endpoint, now)
         return self.direct().get(peer)
 
     def keep(self, peers: Container[PeerName], now: Instant, unneeded: Container[PeerName] = ()) -> None:
@@ -126,8 +133,19 @@ class WireguardDirectPaths:
     def _begin(self, peer: PeerName, path: _Path, endpoint: UdpAddress | None, now: Instant) -> None:
         ip, port = endpoint or ("", 0)
         uid = self._rng.getrandbits(64)
-        neighbour = Neighbour(_link(peer), peer, path.short_id, ip, "", uid, native=True, secret=True,
-                              outbound=endpoint is not None, remote_port=port, translated=True)  # fmt: skip
+        neighbour = Neighbour(
+            link=_link(peer),
+            peer=peer,
+            short_id=path.short_id,
+            remote_ip=ip,
+            local_ip="",
+            conn_uid=uid,
+            native=True,
+            secret=True,
+            outbound=endpoint is not None,
+            remote_port=port,
+            translated=True,
+        )
         self._paths[peer] = path
         self._transport.link_up(neighbour, now)
 

@@ -26,7 +26,8 @@ _SIZE = 32
 def private_key(seed: bytes) -> bytes:
     """Derive a host's private WireGuard key from the seed of its host key, clamped as the kernel does."""
     key = expand(seed, b"tulle wireguard key 1")
-    return bytes([key[0] & 248, *key[1:31], key[31] & 127 | 64])
+    # Clamping for X25519 clears the three lowest bits and the highest bit, and sets the second highest.
+    return bytes([key[0] & 0b1111_1000, *key[1:31], (key[31] & 0b0111_1111) | 0b0100_0000])
 
 
 class WireguardKeys:

@@ -104,7 +104,13 @@ def create_parts(
         mesh=mesh,
         ipam=None if ipam is None else new_allocator(ipam, rng, records),
         names=None if config.dns_domain is None else Nameserver(name, config.dns_domain, records),
-        vxlan=VxlanTransport(None, config.mtu, port + 1, rng.getrandbits(64), sleeve.schedule),
+        vxlan=VxlanTransport(
+            self_id=None,
+            mtu=config.mtu,
+            port=port + 1,
+            watch_uid=rng.getrandbits(64),
+            schedule=sleeve.schedule,
+        ),
         sleeve=sleeve,
         direct_paths=direct_paths,
         keys=None if members is None else PublicKeys(name, uid, config.mtu, rng, members),
@@ -137,6 +143,9 @@ def _wireguard(
         return None, None
     mtu, port, watch_uid = config.mtu, config.mesh.port, rng.getrandbits(64)
     if config.wireguard_key is None:
-        return WireguardTransport(b"", mtu, port, watch_uid, lambda _: _TURNED_OFF), None
+        turned_off = WireguardTransport(
+            own_key=b"", mtu=mtu, mesh_port=port, uid=watch_uid, identify=lambda _: _TURNED_OFF
+        )
+        return turned_off, None
     keys = WireguardKeys(config.mesh.name, config.wireguard_key, members)
     return WireguardTransport(keys.public, mtu, port, watch_uid, keys.identify, schedule), keys

@@ -62,6 +62,7 @@ class Expiry:
         self._overdue, self.due = [], math.inf
         for name, host in view.ephemeral.items():
             is_here = host.is_active and name in reachable
+            # ``min`` turns the inf of a host that was reachable until now into the current time.
             contact = math.inf if is_here else min(before.get(name, now.mono), now.mono)
             self._last_contact[name] = contact
             overdue_at = contact + LEASES_UNTIL_REMOVAL * host.lease.seconds
@@ -75,7 +76,7 @@ class Expiry:
         not support leases.
         """
         key_by_permanent_host = self._members.view.keys
-        others = key_by_permanent_host.keys() - {self._me} if self._overdue else ()
+        others = (key_by_permanent_host.keys() - {self._me}) if self._overdue else ()
         return sorted(
             name
             for name in others

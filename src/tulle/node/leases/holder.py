@@ -54,8 +54,8 @@ class Holder:
         """The end of the lease on the monotonic clock; -inf: there is none."""
         self.fence: Fence | None = None  # the last one that ``update`` has returned
         self._closed_until: float | None = None
-        """After a new lease, a host with ``fixed_addresses`` stays fenced until this time, to learn whether
-        other hosts have taken those addresses.
+        """After a new lease, a host with ``fixed_addresses`` (outside the cluster's range) stays fenced until
+        this time, to learn whether other hosts have taken those addresses.
         """
         self._was_cut_off = False  # only for the log
         self.has_left = False
@@ -98,11 +98,12 @@ class Holder:
             return
         if not verify(request.grantor, GRANT_CONTEXT, encode(request.renewal), grant.signature):
             return
-        if not self.has_lease and any(fixed_addresses(self._ipam)):
+        if not self.has_lease and any(fixed_addresses(self._ipam)):  # see ``_closed_until``
             self._closed_until = now.mono + ADVERTISEMENT_WAIT
         self._open_requests.clear()
         self._grantor_turn -= 1  # ask the same host again next time
         self._renew_at = request.sent_at + min(host.lease.seconds / RENEWALS, MAX_INTERVAL)
+        # Counted from the request, so that the lease does not end later here than at the grantor.
         self.expires_at = request.sent_at + host.lease.seconds
 
     def peers_changed(self) -> None:
@@ -113,7 +114,8 @@ class Holder:
     def update(self, reachable: Set[PeerName], now: Instant) -> list[Fence | Log]:
         """Expire the lease, send a renewal if one is due, and return the fence if it has changed."""
         host, description = self._own_entry(), self._members.description.current()
-        if self._admissions != self._members.gatekeeper.admissions:
+        was_admitted_again = self._admissions != self._members.gatekeeper.admissions
+        if was_admitted_again:
             # This host was admitted anew, so it had been removed. Its lease can still seem valid if its clock
             # stood still, as in a paused virtual machine.
             self._admissions, self.expires_at = self._members.gatekeeper.admissions, -math.inf
@@ -154,7 +156,9 @@ class Holder:
         """
         current = self._description
         if current is None or current.body != body or current.order < order_of(published):
-            version = max(int(now.wall * 1000), order_of(current)[0] + 1, order_of(published)[0] + 1)
+            own_version, _ = order_of(current)
+            published_version, _ = order_of(published)
+            version = max(int(now.wall * 1000), own_version + 1, published_version + 1)
             current = self._description = sign(self._members.own, HOST, b"", min(version, MAX_VERSION), body)
             self._restart_renewals()
         return current
@@ -176,7 +180,7 @@ class Holder:
         if grantors:
             grantor = grantors[self._grantor_turn % len(grantors)]
             self._grantor_turn += 1
-            blocks = self._ipam.ring.digests_by_owner.get(self._me, b"")
+            blocks = self._ipam.ring.digests_by_owner.get(self._me, b"")  # a digest of our address ranges
             renewal = Renewal(members.rng.randbytes(NONCE_SIZE), blocks, description)
             self._open_requests.append(_Request(renewal, keys[grantor], now.mono))
             self._outbox.append(Unicast(grantor, encode(renewal)))
@@ -193,10 +197,12 @@ class Holder:
         before, self.fence = self.fence, fence
         if fence == before:
             return []
-        if fence.is_closed and before is not None and not is_leaving:
+        is_first = before is None
+        was_closed = before is None or before.is_closed
+        if fence.is_closed and not is_first and not is_leaving:
             self._was_cut_off = True
             return [fence, Log("warning", "this ephemeral host has lost its lease, and is fenced")]
-        if not fence.is_closed and (before is None or before.is_closed):
+        if not fence.is_closed and was_closed:
             again = " again" if self._was_cut_off else ""
             text = f"this ephemeral host has a lease{again}; its containers are connected"
             return [fence, Log("info", text)]

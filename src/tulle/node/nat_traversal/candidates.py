@@ -22,8 +22,9 @@ from tulle.node.reach import Interface, Reach
 
 _BROADCAST = IPv4Address("255.255.255.255")
 MAX_LOCAL = 4
+"""How many addresses of our interfaces are announced, for each IP version."""
 MAX_SEEN = 4
-"""How many addresses are announced for each IP version: from our interfaces, and as peers see us."""
+"""How many of the addresses at which peers see us are announced, for each IP version."""
 
 
 class LocalAddresses:
@@ -83,7 +84,7 @@ class LocalAddresses:
         It may be reserved: some clouds use 240.0.0.0/4.
         """
         no_single_host = ip.is_multicast or ip.is_loopback or ip.is_link_local or ip == _BROADCAST
-        is_unspecified = int(ip) < 1 << 24  # 0.0.0.0/8
+        is_unspecified = int(ip) < (1 << 24)  # 0.0.0.0/8
         of_container = ip in PREFIX or (self._overlay is not None and ip in self._overlay)
         in_tunnel = any(ip in address.network for address in self._tunnels)
         return not (no_single_host or is_unspecified or of_container or in_tunnel)

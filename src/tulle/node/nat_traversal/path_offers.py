@@ -101,9 +101,15 @@ def decode(data: bytes) -> Message | None:
     version, kind, attempt = _HEAD.unpack_from(data)
     rest = data[_HEAD.size :]
     if kind in (_OFFER, _ANSWER) and version in (UNSIGNED, SIGNED):
-        made = Offer if kind == _OFFER else Answer
-        end = -SIGNATURE_SIZE if version == SIGNED else len(rest)
-        return made(attempt, rest[:KEY_SIZE], _decode_candidates(rest[:end]), version, rest[end:])
+        message_type = Offer if kind == _OFFER else Answer
+        signature_at = -SIGNATURE_SIZE if version == SIGNED else len(rest)
+        return message_type(
+            attempt,
+            key=rest[:KEY_SIZE],
+            candidates=_decode_candidates(rest[:signature_at]),
+            version=version,
+            signature=rest[signature_at:],
+        )
     if version != _OF_OTHER_KINDS or kind not in (_GO, _NUDGE):
         return None
     if rest:
