@@ -213,7 +213,7 @@ class Allocator:
         owners = sorted(self.owned.ring.owners.intersection(peers))
         if owners and not self.leaving:
             for peer in owners:
-                self.owned.transfer(peer, self.config.peer, {})
+                self.owned.transfer(peer, to=self.config.peer, users={})
             self._ownership_changed(now)
 
     @property
@@ -230,7 +230,8 @@ class Allocator:
 
     def expect_voters(self, named: int, own: int, found: frozenset[PeerName], missing: int = 0) -> None:
         """Set which peers must take part in the IPAM bootstrap; see ``Election.expect_voters``."""
-        if self._election.expect_voters(named, own, found, missing):
+        should_propose_now = self._election.expect_voters(named, own, found, missing)
+        if should_propose_now:
             self._next_tick = 0.0
 
     def peers_changed(
@@ -254,18 +255,20 @@ class Allocator:
 
     def encode_all(self, dialect: str, now: Instant) -> list[bytes]:
         """Our state; empty while a part of it is not on disk."""
-        return [] if self._journal.defer(_GOSSIP) else [self._messages.encode_all(now)]
+        is_deferred = self._journal.defer(_GOSSIP)  # the journal then gossips the state once it is on disk
+        return [] if is_deferred else [self._messages.encode_all(now)]
 
     def encode_some(self, dialect: str, keys: Keys, now: Instant) -> list[bytes]:
         """Encode our state, or a request for a ring (``RING_QUERY``). Empty until the state is on disk."""
-        return [] if self._journal.defer(_GOSSIP) or not keys else [self._messages.encode(keys, now)]
+        is_deferred = self._journal.defer(_GOSSIP)
+        return [] if is_deferred or not keys else [self._messages.encode(keys, now)]
 
     def merge(self, dialect: str, payload: bytes, sender: PeerName, broadcast: bool, now: Instant) -> Merged:
         """Merge a peer's state. The mesh forwards our merged state: always after a broadcast, and after other
         gossip only if our ring has changed.
         """
         before = self.owned.ring
-        self._messages.merge_state(weave.decode_state(payload), sender, broadcast, now)
+        self._messages.merge_state(weave.decode_state(payload), sender, may_reply=broadcast, now=now)
         self._after_merge(before, now)
         return Merged(STATE, STATE if self.owned.ring is not before else NO_KEYS)
 
@@ -305,7 +308,7 @@ class Allocator:
                 self.pieces.denied(wanted, now)
                 self._space_requests.denial_received(src, wanted)
             case weave.RingUpdate(state):
-                self._messages.merge_state(state, src, True, now)
+                self._messages.merge_state(state, src, may_reply=True, now=now)
                 if state.ring is not None:
                     self._space_requests.ring_received(src, state.ring, self.owned.ring)
                 self.takeovers.ring_received(src, now)

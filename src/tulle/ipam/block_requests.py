@@ -32,10 +32,12 @@ class BlockRequests:
         double = 2 * size  # the other peer gives half of what is asked for
         blocks = []
         for span in self._owned.ring.free_spans(network_range(within), self._peers.reachable):
-            end = span.range.end // double * double  # rounded down
+            end = (span.range.end // double) * double  # rounded down
             if span.free >= double and end - double >= span.range.start:
                 blocks.append(Range(end - double, end))
-        return bool(blocks) and self._space_requests.request(self._rng.choice(blocks), self._owned.ring, now)
+        if not blocks:
+            return False
+        return self._space_requests.request(self._rng.choice(blocks), self._owned.ring, now)
 
     def ranges_of_lenders(self) -> list[Range]:
         """The ranges of the hosts that could lend addresses now: the reachable permanent hosts."""

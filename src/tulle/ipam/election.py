@@ -61,6 +61,10 @@ class Step(msgspec.Struct, frozen=True):
 NOTHING = Step()
 
 
+def _majority_of(peers: int) -> int:
+    return peers // 2 + 1
+
+
 class Election:
     """Decides when this peer proposes or asks for a ring, and whose votes count."""
 
@@ -69,9 +73,10 @@ class Election:
     ) -> None:
         """``vote``: the stored state of our acceptor. With ``may_vote`` False this peer is an observer."""
         node, own = vote if vote is not None else (NodeId(config.peer, config.uid), None)
+        # The N of ``consensus=N``. Without it, the quorum is 1 until ``expect_voters`` is called.
         size = config.bootstrap.quorum_of if isinstance(config.bootstrap, Consensus) else None
         self.can_vote = may_vote and not isinstance(config.bootstrap, Observer)
-        self.elector = Elector(node, (size or 1) // 2 + 1, own)
+        self.elector = Elector(node, quorum=_majority_of(size or 1), own=own)
         self.elector.voters = frozenset() if size is None else ALL_PEERS
         self.started = False  # whether this peer has needed a ring, proposed one, or withheld a vote
         self._rng = rng
@@ -102,7 +107,8 @@ class Election:
             return False
         before = self.elector.quorum, self.elector.voters
         self._named_count, self._unresponsive_count = max(self._named_count, named), missing
-        self._majority = (self._named_count - own + 1) // 2 + 1  # of the other named peers and us
+        other_named_peers = self._named_count - own
+        self._majority = _majority_of(other_named_peers + 1)  # with this peer
         self.elector.voters = found | self.elector.voters
         self._update_quorum()
         if (self.elector.quorum, self.elector.voters) == before:
@@ -115,7 +121,8 @@ class Election:
         elector = self.elector
         elector.quorum = self._majority
         if elector.voters is not ALL_PEERS and elector.waits_for_voters:
-            elector.quorum = max(self._majority, len(elector.voters) + 1 + self._unresponsive_count)
+            all_named_and_us = len(elector.voters) + self._unresponsive_count + 1
+            elector.quorum = max(self._majority, all_named_and_us)
 
     def _end_wait_if_due(self, now: Instant) -> bool:
         """After ``ALL_VOTES_TIMEOUT``, lower the quorum from all named peers to a majority.
@@ -149,7 +156,8 @@ class Election:
     def start(self, now: Instant, reachable: Set[PeerName]) -> Step:
         """A ring is needed here: propose, or request a ring, unless that was done a moment ago."""
         self.started = True
-        if self._end_wait_if_due(now):
+        wait_has_ended = self._end_wait_if_due(now)
+        if wait_has_ended:  # a vote that we have withheld may be allowed now
             step = self._vote(reachable)
             if step != NOTHING:
                 return step
@@ -197,7 +205,7 @@ class Election:
         if voters is ALL_PEERS:
             return
         # During the wait for all votes, only known observers count as silent; afterwards, all named peers.
-        silent = voters & self._observers if self.elector.waits_for_voters else voters
+        silent = (voters & self._observers) if self.elector.waits_for_voters else voters
         if len(silent & reachable) + 1 >= self.elector.quorum:
             self.elector.voters = ALL_PEERS
             self._update_quorum()
@@ -205,7 +213,8 @@ class Election:
     def merge(self, votes: Mapping[NodeId, Vote], now: Instant, reachable: Set[PeerName]) -> Step:
         """Merge the votes that a peer has sent, and update our own vote."""
         wait_has_ended = self._end_wait_if_due(now)
-        return self._vote(reachable) if self.elector.update(votes) or wait_has_ended else NOTHING
+        has_new_votes = self.elector.update(votes)
+        return self._vote(reachable) if has_new_votes or wait_has_ended else NOTHING
 
     def _vote(self, reachable: Set[PeerName]) -> Step:
         """Update our vote as far as Paxos allows.
@@ -216,7 +225,8 @@ class Election:
         """
         if not self.can_vote:
             return NOTHING
-        if self.elector.vote():
+        own_vote_changed = self.elector.vote()
+        if own_vote_changed:
             return Step(vote=self._own_vote(), chosen=self.elector.consensus())
         if self.elector.withholds and not self._has_withheld:
             self._has_withheld = self.started = True

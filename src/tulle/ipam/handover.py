@@ -128,7 +128,7 @@ class Handover:
             self._finish(confirmed=False)
             return
         mine = {entry.token for entry in self._owned.ring.entries if entry.peer == self._owned.me}
-        self._owned.transfer(self._owned.me, self._recipient, {})
+        self._owned.transfer(self._owned.me, to=self._recipient, users={})
         given = {entry.token: entry for entry in self._owned.ring.entries if entry.token in mine}
         self._unconfirmed_entries |= given
         self._handed_over |= given
@@ -155,4 +155,4 @@ class Handover:
 
 def choose_recipient(ring: Ring, candidates: frozenset[PeerName]) -> PeerName | None:
     """Choose the peer that gets the ranges of a leaving host. Peers that own ranges are preferred."""
-    return min(ring.owners & candidates or candidates, default=None)
+    return min((ring.owners & candidates) or candidates, default=None)

@@ -174,7 +174,8 @@ class OwnedRanges:
         """
         merged, contested = repairing_merge(self.ring, theirs)
         self.startup_grace.end()
-        # Where the rings contradicted each other and we won, a higher version makes all peers agree.
+        # ``contested``: the tokens (first addresses of entries) at which the rings contradicted each other.
+        # Where we won, a higher version makes all peers agree.
         if contested and not self.is_ephemeral:
             merged = merged.with_entries(
                 entry.raised() if entry.token in contested and entry.peer == self.me else entry
@@ -184,7 +185,8 @@ class OwnedRanges:
         if lost:
             self.report_free()
         owners = {entry.token: entry.peer for entry in self.ring.entries}
-        return lost, any(owners[entry.token] != entry.peer for entry in theirs.entries)
+        theirs_is_outdated = any(owners[entry.token] != entry.peer for entry in theirs.entries)
+        return lost, theirs_is_outdated
 
     def donate(self, wanted: Range, to: PeerName) -> Range | None:
         """Give a peer some of our free addresses in this range; None if there are none."""
@@ -192,7 +194,9 @@ class OwnedRanges:
         if clipped.size <= 0 or len(self.ring.entries) >= MAX_OWN_SPLIT or self.is_ephemeral:
             return None
         reserved = self._free_among(self._usable_reserved(clipped), [clipped])
-        given = self._unreserved.donation(clipped) or next((Range(each, each + 1) for each in reserved), None)
+        given = self._unreserved.donation(clipped)
+        if given is None:  # only reserved addresses may be left: give a single one
+            given = next((Range(address, address + 1) for address in reserved), None)
         if given is not None:
             self.adopt(self.ring.grant(given, to))
             self.report_free()

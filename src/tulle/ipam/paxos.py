@@ -119,7 +119,8 @@ class Elector:
         for node, theirs in votes.items():
             mine = self.votes.get(node)
             # Ignore new acceptors beyond the limit, and keep room for our own vote.
-            if mine is None and len(self.votes) + (self.me not in self.votes) >= MAX_ELECTORS:
+            room_for_own = 0 if self.me in self.votes else 1
+            if mine is None and len(self.votes) + room_for_own >= MAX_ELECTORS:
                 continue
             joined = theirs if mine is None else mine.merged(theirs)
             changed = changed or joined != mine
@@ -163,7 +164,8 @@ class Elector:
         Only the proposer decides, because only it knows whose votes it needs.
         """
         own = self.votes.get(self.me, NO_VOTE)
-        if not own.accepted.round or (own.accepted.proposer != self.me and self.quorum > 1):
+        may_decide = own.accepted.proposer == self.me or self.quorum <= 1  # or it needs no other vote
+        if not own.accepted.round or not may_decide:
             return None
         return tuple(sorted(set(own.value))) if self._is_quorum(self._acceptors(own.accepted)) else None
 
@@ -195,9 +197,9 @@ class Elector:
         """Phase one is complete: accept what the followers accepted last, or propose all known peers."""
         last = max(followers.values(), key=lambda vote: vote.accepted)
         if last.accepted.round:
-            self._set_own(Vote(promise, promise, last.value, last.origin))
+            self._set_own(Vote(promise, accepted=promise, value=last.value, origin=last.origin))
         else:
-            self._set_own(Vote(promise, promise, tuple(sorted(self.peers)), promise))
+            self._set_own(Vote(promise, accepted=promise, value=tuple(sorted(self.peers)), origin=promise))
 
     def _accept_same(self, promise: Proposal) -> None:
         """Phase two: accept the value that another node has accepted for the ballot that we promised."""
@@ -205,7 +207,7 @@ class Elector:
             return
         for vote in self.votes.values():
             if vote.accepted == promise:
-                self._set_own(Vote(promise, promise, vote.value, vote.origin))
+                self._set_own(Vote(promise, accepted=promise, value=vote.value, origin=vote.origin))
                 return
 
     def _set_own(self, vote: Vote) -> None:

@@ -110,7 +110,8 @@ class Prefetch:
             self._retry_delay = min(2 * self._retry_delay, MAX_RETRY)
         else:  # we have free addresses, but the first container has raised our share
             self.due = math.inf
-            if self._owned.space.free_in(self.subnet) > self.share // 2:
+            has_enough = self._owned.space.free_in(self.subnet) > self.share // 2
+            if has_enough:
                 return
         if self._is_reserve:
             self.request_share(now)
@@ -135,8 +136,9 @@ class Prefetch:
         for span in spans:
             free_by_peer[span.peer] += span.free
         spans = [span for span in spans if span.free >= MIN_SPARE and free_by_peer[span.peer] >= min_free]
-        if ends := [span.range.end for span in spans if span.range.size >= twice_the_share]:
-            end = self._rng.choice(ends)
+        large_spans = [span for span in spans if span.range.size >= twice_the_share]
+        if large_spans:
+            end = self._rng.choice(large_spans).range.end
             requests.request(Range(end - twice_the_share, end), self._owned.ring, now)
         elif spans:
             most = max(free_by_peer[span.peer] for span in spans)
@@ -190,7 +192,8 @@ class Prefetch:
         for _, span, free in self._owned.ring.free_spans(within, self._peers.reachable):
             if free >= MIN_SPARE:
                 # The largest power of two within a quarter of the free addresses.
-                size = 1 << min(MAX_REQUEST, free // 4).bit_length() - 1
-                end = span.end // size * size  # aligned to that size
+                limit = min(MAX_REQUEST, free // 4)
+                size = 1 << (limit.bit_length() - 1)
+                end = (span.end // size) * size  # aligned to that size
                 candidates.append(Range(end - size, end))
         return candidates

@@ -80,14 +80,14 @@ class Rebalancer:
             return
         self._check_at = math.inf
         free, share = self._owned.space.free_in(self._reserve.subnet), self._reserve.share
-        if not 0 < free < share // 2:  # we have enough; or nothing, and then the ``Prefetch`` asks by itself
+        if free <= 0 or free >= share // 2:  # without any address, the ``Prefetch`` asks by itself
             self._request_at = math.inf
         elif now.mono >= self._request_at:
             self._request_at = math.inf
             if self._reserve.request_share(now, min_free=self._reserve.fair_share + 1):
                 self._check_at = now.mono + self._retry_delay
                 self._retry_delay = min(2 * self._retry_delay, REQUEST_DELAY)
-        else:
+        else:  # schedule the request
             delay = URGENT_REQUEST_DELAY if free < URGENT * share else self._request_delay
             delay = (delay + self._reserve.max_delay) * self._rng.uniform(0.25, 1)
             self._request_at = min(self._request_at, now.mono + delay)

@@ -135,7 +135,7 @@ class Ring:
         entry = self.entries[index]
         if index + 1 < len(self.entries):
             return self.entries[index + 1].token - entry.token
-        return self.end - entry.token + self.entries[0].token - self.start
+        return (self.end - entry.token) + (self.entries[0].token - self.start)  # the last arc wraps around
 
     def check(self) -> None:
         """Raise RingInvalid unless entries are sorted, unique, in range, and no larger than their arcs."""
@@ -231,16 +231,16 @@ class Ring:
         entries = {entry.token: entry for entry in self.entries}
         if given.start not in entries:  # split the containing arc
             entries[containing.token] = containing.raised()
-            entries[given.start] = Entry(given.start, to, 0, given.size)
+            entries[given.start] = Entry(given.start, to, version=0, free=given.size)
         for entry in self.entries:
             if entry.token in given:
                 entries[entry.token] = replace(entry.raised(), peer=to)
         # The giver keeps the addresses after ``given``, which may need a new entry. Its free count starts at
         # ``self.end``, which is too high for any arc, and ``clamped`` lowers it to the size of the arc.
         if given.end < self.end and given.end not in entries:
-            entries[given.end] = Entry(given.end, giver, 0, self.end)
-        elif given.end == self.end and self.start not in entries:
-            entries[self.start] = Entry(self.start, giver, 0, self.end)
+            entries[given.end] = Entry(given.end, giver, version=0, free=self.end)
+        elif given.end == self.end and self.start not in entries:  # the arc wraps around
+            entries[self.start] = Entry(self.start, giver, version=0, free=self.end)
         return self.with_entries(entries[token] for token in sorted(entries)).clamped()
 
     def transfer(self, source: PeerName, to: PeerName) -> Ring:
@@ -275,7 +275,7 @@ def _recount(arc: Arc, count: Callable[[Range], int]) -> Entry:
 
 def _halve(space: Range, names: Sequence[PeerName]) -> Iterator[Entry]:
     if len(names) == 1 or space.size < 2:
-        yield Entry(space.start, names[0], 0, space.size)
+        yield Entry(space.start, names[0], version=0, free=space.size)
         return
     half, split = space.size // 2, len(names) // 2
     yield from _halve(Range(space.start, space.start + half), names[:split])

@@ -162,8 +162,8 @@ class MessageHandler:
 
     def _state(self, nicknames: Mapping[PeerName, str]) -> weave.State:
         if self._owned.has_ring:
-            return weave.State(nicknames, None, self._owned.ring)
-        return weave.State(nicknames, self._election.votes, None)
+            return weave.State(nicknames, votes=None, ring=self._owned.ring)
+        return weave.State(nicknames, votes=self._election.votes, ring=None)
 
     def _nicknames(self) -> dict[PeerName, str]:
         return self._directory.nicknames(self._owned.ring.owners)

@@ -49,7 +49,10 @@ class Space:
             del self._used[bisect_left(self._used, address)]
 
     def set_used(self, address: int, is_used: bool) -> None:
-        (self.use if is_used else self.release)(address)
+        if is_used:
+            self.use(address)
+        else:
+            self.release(address)
 
     def first_free(self, within: Range) -> int | None:
         """The lowest free address of the range."""
@@ -68,9 +71,9 @@ class Space:
                 if start < used[at]:
                     yield Range(start, used[at])
                 # Skip a run of consecutive used addresses: within it, address minus list index is constant.
-                at = bisect_right(
-                    range(len(used)), used[at] - at, at, key=lambda position: used[position] - position
-                )
+                # For example, 7, 8, 9, 12 at the indexes 0 to 3 give 7, 7, 7, 9.
+                offset = used[at] - at
+                at = bisect_right(range(len(used)), offset, lo=at, key=lambda index: used[index] - index)
                 start = used[at - 1] + 1
             if start < piece.end:
                 yield Range(start, piece.end)
@@ -107,7 +110,7 @@ def aligned_blocks(run: Range) -> Iterator[Range]:
     """Cut a run into the fewest blocks whose size is a power of two that divides their start."""
     start = run.start
     while start < run.end:
-        alignment = start & -start if start else 1 << 32  # the lowest set bit
+        alignment = (start & -start) if start else (1 << 32)  # the lowest set bit
         largest_fitting = 1 << ((run.end - start).bit_length() - 1)  # a power of two
         size = min(alignment, largest_fitting)
         yield Range(start, start + size)

@@ -145,6 +145,7 @@ class SpaceRequests:
             if attempts < FIRST_CHOICE_ATTEMPTS or len(free) == 1:
                 return coordinator
             free = {peer: count for peer, count in free.items() if peer != coordinator}
+        # The 0.001 keeps the choice random among peers that all report no free address.
         weights = {peer: (free[peer] + 0.001) * self._rng.random() for peer in sorted(free)}
         return max(weights, key=weights.__getitem__)
 

@@ -91,6 +91,7 @@ class UnusedRing:
             return True
         if their_use == Use.UNUSED and their_digest not in self._yielding_digests:
             self._yielding_digests.append(their_digest)
+        # Their ring is expected to yield if this peer, or an earlier one with the same ring, could be first.
         return their_use != Use.USED and their_digest in self._yielding_digests
 
     # --- step 2: gossip with a ring of other seeds
@@ -106,7 +107,9 @@ class UnusedRing:
         digest = seed_digest(theirs)
         follows_owner = sender in self._owned.ring.owners and sender not in self._owners_without_ring
         may_yield_first = digest in self._accepted_digests or self._use() is Use.UNUSED
-        return (follows_owner or may_yield_first) and self._ours_ranks_below(digest, not theirs.is_unused)
+        return (follows_owner or may_yield_first) and self._ours_ranks_below(
+            digest, theirs_is_used=not theirs.is_unused
+        )
 
     def yield_to(self, theirs: Ring) -> None:
         """Replace our ring with ``theirs``."""
@@ -134,11 +137,14 @@ class UnusedRing:
         return self._owned.ring is not ring
 
     def _ours_ranks_below(self, their_digest: str, theirs_is_used: bool) -> bool:
+        """Whether our ring is the one that must yield."""
         return not self._is_used() and (theirs_is_used or their_digest < seed_digest(self._owned.ring))
 
     def _is_used(self) -> bool:
         owned = self._owned
-        return not owned.ring.is_unused or any(map(owned.allocation_range.__contains__, owned.allocations))
+        return not owned.ring.is_unused or any(
+            address in owned.allocation_range for address in owned.allocations
+        )
 
     def _use(self) -> Use:
         if not self._owned.has_ring:

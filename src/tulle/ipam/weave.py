@@ -118,11 +118,13 @@ class UnknownKind(msgspec.Struct, frozen=True):
 # The unicast messages.
 Direct = SpaceRequest | RingUpdate | SpaceDenied | InUse | BlockRequest | PieceRequest | PieceGrant
 
+# Their kinds: those of Weave Net, then those of tulle.
+_SPACE_REQUEST, _RING_UPDATE, _SPACE_DENIED = 0, 1, 2
 _IN_USE, _BLOCK_REQUEST, _PIECE_REQUEST, _PIECE_GRANT = 0x80, 0x81, 0x82, 0x83
-# The messages that contain only a range, by their first byte. Kind 1 is ``RingUpdate``.
+# The messages that contain only a range, by their kind.
 _WITH_RANGE: dict[int, Callable[[Range], Direct]] = {
-    0: SpaceRequest,
-    2: SpaceDenied,
+    _SPACE_REQUEST: SpaceRequest,
+    _SPACE_DENIED: SpaceDenied,
     _BLOCK_REQUEST: BlockRequest,
     _PIECE_REQUEST: PieceRequest,
     _PIECE_GRANT: PieceGrant,
@@ -151,11 +153,11 @@ def _decode_state(payload: bytes) -> State:
 def encode_direct(message: Direct, me: PeerName, wall: float) -> bytes:
     match message:
         case SpaceRequest(wanted):
-            return b"\x00" + encode_range(wanted)
+            return bytes([_SPACE_REQUEST]) + encode_range(wanted)
         case RingUpdate(state):
-            return b"\x01" + encode_state(state, me, wall)
+            return bytes([_RING_UPDATE]) + encode_state(state, me, wall)
         case SpaceDenied(wanted):
-            return b"\x02" + encode_range(wanted)
+            return bytes([_SPACE_DENIED]) + encode_range(wanted)
         case BlockRequest(wanted):
             return bytes([_BLOCK_REQUEST]) + encode_range(wanted)
         case PieceRequest(piece):
@@ -172,7 +174,7 @@ def decode_direct(payload: bytes) -> Direct | UnknownKind:
     kind, body = payload[0], payload[1:]
     if kind in _WITH_RANGE:
         return _WITH_RANGE[kind](decode_range(body))
-    if kind == 1:
+    if kind == _RING_UPDATE:
         return RingUpdate(decode_state(body))
     if kind == _IN_USE:
         return InUse(_read_addresses(body))
@@ -271,7 +273,7 @@ def _read_proposal(value: dict[str, Any]) -> Proposal:
     proposer = value["Proposer"]
     if value["Round"] > MAX_ROUND:
         raise BadMessage("election round is out of bounds")
-    name = PeerName(proposer["Name"]) if proposer["Name"] == 0 else _peer(proposer["Name"])
+    name = PeerName(proposer["Name"]) if proposer["Name"] == 0 else _peer(proposer["Name"])  # 0: none
     return Proposal(value["Round"], NodeId(name, proposer["UID"]))
 
 
@@ -304,6 +306,6 @@ def _peers(names: Iterable[int], limit: int) -> tuple[PeerName, ...]:
 
 
 def _peer(name: int) -> PeerName:
-    if not 0 < name < 1 << 48:
+    if not 0 < name < (1 << 48):  # a peer ID has the size of a MAC address
         raise BadMessage("peer name is out of bounds")
     return PeerName(name)
