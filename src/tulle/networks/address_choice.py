@@ -37,9 +37,11 @@ MIN_POOL_SIZE = 8
 
 
 def reserve_of(allocation_range: IPv4Network) -> IPv4Network:
-    """The reserve of this range, at most half of it."""
-    bits = min(MAX_BITS, 31 - allocation_range.prefixlen)
-    return IPv4Network((int(allocation_range.broadcast_address) + 1 - (1 << bits), 32 - bits))
+    """The reserve of this range: its end, and at most half of it."""
+    range_bits = 32 - allocation_range.prefixlen
+    reserve_bits = min(MAX_BITS, range_bits - 1)
+    range_end = int(allocation_range.broadcast_address) + 1
+    return IPv4Network((range_end - (1 << reserve_bits), 32 - reserve_bits))
 
 
 class Window(msgspec.Struct, frozen=True):
@@ -57,12 +59,13 @@ class Window(msgspec.Struct, frozen=True):
         If the network's subnet is a part of the shared range, each address is its own stand-in.
         """
         if network.range.subnet_of(allocation_range):
-            return cls(network, network.range, int(network.range.network_address))
+            return cls(network, ring=network.range, first=int(network.range.network_address))
         reserve = reserve_of(allocation_range)
         half = max(1, network.pool.num_addresses // 2)
         size = min(half, reserve.num_addresses)
         index = number_of(network.id) % (reserve.num_addresses // size)
-        return cls(network, _nth_subnet(reserve, index, size), int(network.pool.network_address) + half)
+        upper_half = int(network.pool.network_address) + half
+        return cls(network, ring=_nth_subnet(reserve, index, size), first=upper_half)
 
     def contains(self, address: IPv4Address) -> bool:
         """Whether this address of the network is in the window, except at either end."""
@@ -99,7 +102,7 @@ class Shares(msgspec.Struct, frozen=True):
         quarter, reserve = network.pool.num_addresses // 4, reserve_of(allocation_range)
         inside = network.range.subnet_of(allocation_range)
         count = 0 if inside else min(quarter, reserve.num_addresses // MIN_PIECE_SIZE)
-        return cls(network, reserve, int(network.pool.network_address) + quarter, count)
+        return cls(network, reserve, first=int(network.pool.network_address) + quarter, count=count)
 
     def piece(self, address: IPv4Address) -> IPv4Network | None:
         """The piece that represents this address; None if there is none."""

@@ -25,6 +25,7 @@ Another channel has the networks and addresses that each host uses (``host_adver
 from collections.abc import Iterable, Mapping, Sequence, Set
 from hashlib import blake2b
 from ipaddress import IPv4Network
+from typing import NamedTuple
 
 import msgspec
 
@@ -97,6 +98,13 @@ class Message(msgspec.Struct, frozen=True, array_like=True):
     networks: tuple[Entry, ...] = ()
 
 
+class _Clock(NamedTuple):
+    """The Lamport clock: the highest known version, and the network that has it."""
+
+    version: int
+    network_id: str
+
+
 class NetworkChannel:
     """The gossip channel "tulle-networks".
 
@@ -122,7 +130,7 @@ class NetworkChannel:
         self._removed = RemovedRecords[str, Entry](MAX_REMOVED)  # the tombstones
         self._numbers: dict[NetworkNumber, str] = {}  # the ids of the existing networks, by number
         self._unsaved: dict[str, Entry | None] = {}  # see ``collect``
-        self._clock = 0, ""  # the Lamport clock: the highest version, and the ID of its network
+        self._clock = _Clock(version=0, network_id="")
         self.hosts = HostAdvertisements(me)
         self.needs = NetworkNeeds(me, self.hosts, needs)  # which hosts prevent a network's removal
         # Derived from ``_entries``. Reading ``live`` rebuilds it and the next four fields after a change.
@@ -143,6 +151,7 @@ class NetworkChannel:
         """Create a network, and choose its subnet if it has none. Raises UserError."""
         existing = self.find(wanted.name)
         # A network that an engine has created exists in that engine already, so a duplicate name is accepted.
+        # So is a changed definition, which has a higher generation and takes over the name.
         if existing is not None and not wanted.engine and wanted.generation <= existing.generation:
             raise UserError(f"there is a network {wanted.name} already ({existing.subnet})", 409)
         if len(self.live) >= MAX_NETWORKS:
@@ -152,7 +161,7 @@ class NetworkChannel:
         check(wanted)
         has_random_id = TRANSIENT in wanted.labels
         # A random id has no old tombstone to outrank, and ``is_transient`` relies on the first version.
-        self._publish(wanted.id, wanted.body, EXISTS, above=0 if has_random_id else self._clock[0])
+        self._publish(wanted.id, wanted.body, EXISTS, above=0 if has_random_id else self._clock.version)
         return wanted
 
     def remove(self, network: Network, now: Instant, pruned: bool = False) -> None:
@@ -231,10 +240,10 @@ class NetworkChannel:
     @property
     def subnets(self) -> frozenset[IPv4Network]:
         """The subnets of all networks; the same object until they change."""
-        return self._subnets if self.live else frozenset()
+        return self._subnets if self.live else frozenset()  # reading ``live`` updates ``_subnets``
 
     def with_subnet(self, subnet: IPv4Network) -> Sequence[Network]:
-        return self._by_subnet.get(subnet, ()) if self.live else ()
+        return self._by_subnet.get(subnet, ()) if self.live else ()  # reading ``live`` updates ``_by_subnet``
 
     @property
     def known(self) -> int:
@@ -396,12 +405,13 @@ class NetworkChannel:
     def _announced(self) -> frozenset[str]:
         """The keys of the complete state: existing networks, the latest tombstones, and the entry with the
         highest version, which sets the receiver's clock."""
-        return frozenset(filter(None, (*self._entries, *self._removed.latest(), self._clock[1])))
+        return frozenset(filter(None, (*self._entries, *self._removed.latest(), self._clock.network_id)))
 
     def _publish(self, ident: str, body: bytes, removed: int, pruned: bool = False, above: int = 0) -> None:
         """Store and broadcast the next version of a network; it is also higher than ``above``."""
         old = self._latest(ident) or Entry(body, 0)
-        self._put(ident, Entry(body, next_version(max(old.version, above)), removed, old.renumbered, pruned))
+        version = next_version(max(old.version, above))
+        self._put(ident, Entry(body, version, removed=removed, renumbered=old.renumbered, pruned=pruned))
         self.outbox.append(Broadcast(frozenset((ident,))))
 
     def _put(self, ident: str, entry: Entry) -> None:
@@ -409,7 +419,7 @@ class NetworkChannel:
         former = self._entries.pop(ident, None) or self._removed.drop(ident)
         self._unsaved[ident] = entry
         if entry.version < MAX_CLOCK:
-            self._clock = max(self._clock, (entry.version, ident))
+            self._clock = max(self._clock, _Clock(entry.version, ident))
         if not entry.removed:
             self._entries[ident] = entry
         elif (oldest := self._removed.add(ident, entry)) is not None:
@@ -426,7 +436,8 @@ class NetworkChannel:
             self._take_number(ident)
 
     def _store_received(self, ident: str, entry: Entry) -> bool:
-        """Returns whether the entry was new. Creates a removed network again if it is in use here."""
+        """Merge a received entry, and return whether it was new. A removed network that is in use here is
+        created again."""
         old = self._latest(ident)
         if not entry.removed and ident not in self._entries and len(self._entries) >= MAX_RECEIVED:
             return False

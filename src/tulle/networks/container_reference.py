@@ -94,7 +94,7 @@ def parse_container(text: str) -> ContainerRef:
     if kind == "netns" and separator:
         return _by_name(text, rest)
     if _DOCKER.match(text):
-        return ContainerRef(text, "", None)
+        return ContainerRef(id=text, netns_path="", hostname=None)
     pod = "if it is a Kubernetes pod, this command does not apply. Otherwise " if _POD.match(text) else ""
     raise UserError(f"{text!r} is not a container; {pod}{_FORMS}")
 
@@ -102,7 +102,7 @@ def parse_container(text: str) -> ContainerRef:
 def _by_name(text: str, name: str) -> ContainerRef:
     if not _NAME.match(name) or name in (".", ".."):
         raise UserError(f"{text!r} does not name a network namespace; {_FORMS}")
-    return ContainerRef(f"netns:{name}", f"/run/netns/{name}", name)
+    return ContainerRef(f"netns:{name}", netns_path=f"/run/netns/{name}", hostname=name)
 
 
 def _by_path(path: str) -> ContainerRef:
@@ -112,10 +112,10 @@ def _by_path(path: str) -> ContainerRef:
         return _by_name(path, named[1])
     if clean in ("/", "//") or len(clean) > _MAX_PATH:
         raise UserError(f"{path!r} is not the path of a network namespace; {_FORMS}")
-    return ContainerRef(f"netns:{clean}", clean, None)
+    return ContainerRef(f"netns:{clean}", netns_path=clean, hostname=None)
 
 
 def _by_pid(text: str, digits: str) -> ContainerRef:
     if not (digits.isascii() and digits.isdigit() and len(digits) <= 12 and 0 < int(digits) <= 2**22):
         raise UserError(f"{text!r} does not name a process; write pid:1234")
-    return ContainerRef(f"pid:{int(digits)}", f"/proc/{int(digits)}/ns/net", None)
+    return ContainerRef(f"pid:{int(digits)}", netns_path=f"/proc/{int(digits)}/ns/net", hostname=None)

@@ -55,6 +55,7 @@ def overlapped(taken: Iterable[IPv4Network]) -> set[IPv4Network]:
     for subnet in taken:
         first, last = int(subnet.network_address), int(subnet.broadcast_address)
         if last >= _FIRSTS[0] and subnet.prefixlen:
+            # Docker's subnets that end at or after ``first``, and begin at or before ``last``.
             positions.update(range(bisect_left(_LASTS, first), bisect_right(_FIRSTS, last)))
     return {DOCKER[position] for position in positions}
 

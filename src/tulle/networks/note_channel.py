@@ -226,7 +226,7 @@ class NoteChannel:
     def _latest(self, key: AdvertisementKey) -> Advertisement:
         """The latest version of a note; an empty note with version -1 if it is unknown."""
         known = self._notes.get(key.peer, {}).get(key.number) or self._empty.get(key)
-        return known or Advertisement(int(key.peer), key.number, -1)
+        return known or Advertisement(int(key.peer), key.number, version=-1)
 
     def _put(self, note: Advertisement) -> None:
         key, notes = note.key, self._notes.setdefault(PeerName(note.peer), {})
@@ -290,14 +290,17 @@ class NoteChannel:
         and the notes that the sender does not know to be removed. It gets their empty notes in reply.
         """
         notes = _decode(payload)
-        fresh = frozenset(
-            note.key for note in notes if note.key.peer != self._me and self._store_received(note, now)
-        )
+        fresh: set[AdvertisementKey] = set()
+        for note in notes:
+            if note.key.peer != self._me and self._store_received(note, now):
+                fresh.add(note.key)
         for note in notes:
             if note.key.peer == self._me:
                 self._correct_own(note)
         outdated = (note.key for note in notes if not note.is_empty and self._empty.get(note.key) is not None)
-        return Merged(frozenset(note.key for note in notes if note.key in self), fresh, frozenset(outdated))
+        return Merged(
+            frozenset(note.key for note in notes if note.key in self), frozenset(fresh), frozenset(outdated)
+        )
 
     def receive(self, dialect: str, payload: bytes, src: PeerName, now: Instant) -> None:
         """Ignored: this channel has no messages to single peers."""

@@ -57,7 +57,8 @@ def for_ipv6(address: IPv4Address) -> int:
 
 
 def for_shared_address(address: IPv4Interface) -> int:
-    return int(address) // BLOCK_SIZE * BLOCK_SIZE + address.network.prefixlen
+    block_start = int(address) - int(address) % BLOCK_SIZE
+    return block_start + address.network.prefixlen
 
 
 def block_of(number: int) -> int:
@@ -71,13 +72,15 @@ def prefixlen_of(number: int) -> int:
 
 
 def for_isolated_address(network_id: str, address: IPv4Address) -> int:
-    return address_notes(network_id)[int(address) // BLOCK_SIZE % _BLOCKS_PER_NETWORK]
+    third_byte = (int(address) // BLOCK_SIZE) % _BLOCKS_PER_NETWORK  # the block's position in its /16
+    return address_notes(network_id)[third_byte]
 
 
 def first_address_of(number: int, subnet: IPv4Network) -> IPv4Address:
     """The first address of the block that a note is about. ``subnet`` is the note's isolated network."""
     surrounding = IPv4Network((subnet.network_address, 16), strict=False)
-    return surrounding[number % _BLOCKS_PER_NETWORK * BLOCK_SIZE]
+    third_byte = number % _BLOCKS_PER_NETWORK
+    return surrounding[third_byte * BLOCK_SIZE]
 
 
 def address_notes(network_id: str) -> range:

@@ -64,7 +64,7 @@ def _candidates(body: bytes, pools: Iterable[SubnetPool]) -> Iterator[IPv4Networ
     that start in a large taken range would get the first subnet after it. An odd stride reaches every subnet.
     """
     digest = int.from_bytes(blake2b(body, digest_size=8).digest())
-    stride = digest >> 32 | 1
+    stride = (digest >> 32) | 1  # the upper half of the hash, made odd
     for base, prefixlen in pools:
         count = 1 << (prefixlen - base.prefixlen)
         for step in range(count):
