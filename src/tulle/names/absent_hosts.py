@@ -159,11 +159,16 @@ class AbsentHosts:
 
     def tick(self, topology: Container[PeerName], now: Instant) -> None:
         for peer, host in self._hosts.items():
-            if host.last_resort and peer in topology:  # a daemon without names never causes ``announced``
+            # A daemon that returns without any names never causes ``announced``, so limit the last resort.
+            if host.last_resort and peer in topology:
                 host.until = min(host.until, now.mono + RESTART)
-        for peer, host in [item for item in self._hosts.items() if item[1].until <= now.mono]:
-            # If the previous daemon stopped cleanly at most ``SILENCE`` seconds ago, resolve what it did.
-            if host.state is State.RESTORED and abs(now.wall - self._stopped.pop(peer, math.inf)) <= SILENCE:
+        expired = [(peer, host) for peer, host in self._hosts.items() if host.until <= now.mono]
+        for peer, host in expired:
+            is_quick_restart = False
+            if host.state is State.RESTORED:
+                stopped_at = self._stopped.pop(peer, math.inf)  # infinite unless the stop was clean
+                is_quick_restart = abs(now.wall - stopped_at) <= SILENCE
+            if is_quick_restart:  # resolve what the previous daemon resolved
                 self.keep(peer, host.entries.values(), now)
             elif host.state in (State.RESTORED, State.RESOLVING):
                 self._stop_resolving(host)

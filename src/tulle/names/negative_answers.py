@@ -4,6 +4,9 @@ Clients can ask for any number of such names, so a cache of their answers would 
 differ only in the letters of the name get the same answer, except for the id and the repeated question. So
 the answer to the first query becomes a template. For a later query, one lookup confirms that the name does
 not exist, and its id and question are copied into the template.
+
+    query      id | rest of the header | length | LABEL | DOMAIN | type, class | EDNS record, if any
+    offsets    0    _ID                  HEADER   _LABEL           end
 """
 
 from tulle.names.directory import Directory
@@ -37,7 +40,7 @@ class NegativeAnswers:
             return
         if len(self._templates) >= _MAX_TEMPLATES:
             self._templates.clear()
-        after_question = end + _TYPE_AND_CLASS - _ID
+        after_question = end + _TYPE_AND_CLASS - _ID  # ``answer`` lacks the id
         self._templates[query[_ID:_LABEL] + query[end:]] = answer[: HEADER - _ID], answer[after_question:]
 
     def answer(self, query: bytes) -> bytes | None:

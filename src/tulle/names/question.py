@@ -38,6 +38,15 @@ _MAX_LABEL_LENGTH = 63
 _EDNS_SIZE = 11
 _EDNS_START = b"\0\0\x29"  # the root name, and the type OPT
 _CLASS_IN = b"\0\x01"
+_NAME_END_SIZE = 5  # after a question's labels: the name's final zero, the type (2 bytes), the class (2)
+
+# Masks for the header: in byte 2, in both flag bytes together, and in byte 3.
+_IS_RESPONSE, _IS_TRUNCATED = 0x80, 0x02
+_OPCODE_MASK, _OPCODE_SHIFT = 0x7800, 11
+_RCODE_MASK = 0x0F
+
+_DNSSEC_OK = 0x8000  # in the 16 flag bits of an EDNS record
+_DNSSEC_OK_BYTE = _DNSSEC_OK >> 8  # in the first byte of those flags
 
 
 class Question(NamedTuple):
@@ -86,7 +95,7 @@ def parse_usual(query: bytes) -> Question | None:
             at += length + 1
     except IndexError:
         return None
-    end = at + 5  # after the name's final zero, the type and the class
+    end = at + _NAME_END_SIZE  # ``at`` is the offset of the name's final zero
     if query[at + 3 : end] != _CLASS_IN or at >= HEADER + _MAX_NAME_LENGTH:
         return None
     copied_flags, has_edns = header
@@ -98,7 +107,7 @@ def parse_usual(query: bytes) -> Question | None:
         size, edns = offer
     elif len(query) != end:
         return None
-    rtype = query[at + 1] << 8 | query[at + 2]
+    rtype = (query[at + 1] << 8) | query[at + 2]
     return Question(query[HEADER : at + 1].lower(), query[HEADER:end], rtype, copied_flags, size, edns)
 
 
@@ -112,9 +121,9 @@ def _read_edns(query: bytes, at: int) -> tuple[int, bytes] | None:
     record = query[at : at + _EDNS_SIZE]
     if len(record) != _EDNS_SIZE or not record.startswith(_EDNS_START) or record[5:7] != b"\0\0":
         return None
-    if len(query) != at + _EDNS_SIZE + (record[9] << 8 | record[10]):
+    if len(query) != at + _EDNS_SIZE + ((record[9] << 8) | record[10]):
         return None
-    return _udp_size(record[3] << 8 | record[4]), _edns_record(record[7] & 0x80)
+    return _udp_size((record[3] << 8) | record[4]), _edns_record(record[7] & _DNSSEC_OK_BYTE)
 
 
 def _udp_size(offered: int) -> int:
@@ -123,14 +132,16 @@ def _udp_size(offered: int) -> int:
 
 def _edns_record(dnssec_ok: int) -> bytes:
     """The EDNS record for our answer. It must repeat the query's flag DNSSEC OK."""
-    return b"%b%b\0\0%c\0\0\0" % (_EDNS_START, MAX_UDP_SIZE.to_bytes(2, "big"), 0x80 if dnssec_ok else 0)
+    flags = _DNSSEC_OK_BYTE if dnssec_ok else 0  # the layout is as in ``_read_edns``
+    return b"%b%b\0\0%c\0\0\0" % (_EDNS_START, MAX_UDP_SIZE.to_bytes(2, "big"), flags)
 
 
 def parse_any(query: bytes) -> Question:
     """The question of a query in any form. Raises Refused."""
-    if len(query) < HEADER or query[2] & 0x80:  # too short, or a response
+    if len(query) < HEADER or query[2] & _IS_RESPONSE:
         raise Refused(None)
-    if (query[2] >> 3) & 15 != dns.opcode.QUERY:
+    opcode = ((query[2] << 8) & _OPCODE_MASK) >> _OPCODE_SHIFT
+    if opcode != dns.opcode.QUERY:
         raise Refused(bare_error(query, dns.rcode.NOTIMP))
     try:
         message = dns.message.from_wire(query, keyring=False, ignore_trailing=True)
@@ -150,7 +161,7 @@ def parse_any(query: bytes) -> Question:
         rtype=asked.rdtype,
         flags=message.flags & _COPIED,
         size=_udp_size(message.payload),
-        edns=_edns_record(message.ednsflags & 0x8000) if message.edns == 0 else b"",
+        edns=_edns_record(message.ednsflags & _DNSSEC_OK) if message.edns == 0 else b"",
     )
 
 
@@ -164,7 +175,8 @@ def bare_error(query: bytes, rcode: int) -> bytes:
 
 
 def _bare_error(query: bytes, rcode: int, edns: bytes) -> bytes:
-    flags = _ERROR | (query[2] << 8 & (0x7800 | _RD)) | rcode  # copies the opcode and RD
+    copied_flags = (query[2] << 8) & (_OPCODE_MASK | _RD)
+    flags = _ERROR | copied_flags | rcode
     section = _section(query)
     return query[:2] + struct.pack(">HHHHH", flags, section != b"", 0, 0, edns != b"") + section + edns
 
@@ -179,7 +191,7 @@ def _edns_for(message: bytes) -> bytes:
         parsed = dns.message.from_wire(message, keyring=False, ignore_trailing=True)
     except dns.exception.DNSException:
         return b""
-    return _edns_record(parsed.ednsflags & 0x8000) if parsed.edns >= 0 else b""
+    return _edns_record(parsed.ednsflags & _DNSSEC_OK) if parsed.edns >= 0 else b""
 
 
 def answer_to(query: bytes, reply: bytes) -> bytes:
@@ -188,8 +200,8 @@ def answer_to(query: bytes, reply: bytes) -> bytes:
     If the reply is an error without a question, the query's question is added. A missing EDNS record is not
     added, because its absence tells the client to ask again without EDNS.
     """
-    if reply[4:6] == b"\0\0" and reply[3] & 15:  # no question, and an error code
-        return _bare_error(query, reply[3] & 15, _edns_for(reply))
+    if reply[4:6] == b"\0\0" and reply[3] & _RCODE_MASK:  # no question, and an error code
+        return _bare_error(query, reply[3] & _RCODE_MASK, _edns_for(reply))
     return query[:2] + reply[2:]
 
 
@@ -200,19 +212,19 @@ def _section(query: bytes) -> bytes:
     at = HEADER
     while at < len(query) and 0 < query[at] <= _MAX_LABEL_LENGTH:
         at += query[at] + 1
-    complete = at + 5 <= len(query) and query[at] == 0 and at < HEADER + _MAX_NAME_LENGTH
-    return query[HEADER : at + 5] if complete else b""
+    complete = at + _NAME_END_SIZE <= len(query) and query[at] == 0 and at < HEADER + _MAX_NAME_LENGTH
+    return query[HEADER : at + _NAME_END_SIZE] if complete else b""
 
 
 def is_single_label(query: bytes) -> bool:
     """Whether a query asks for a name without dots."""
     section = _section(query)
-    return section != b"" and len(section) == section[0] + 6  # 6: length byte, final zero, type, class
+    return section != b"" and len(section) == 1 + section[0] + _NAME_END_SIZE  # a length byte, one label
 
 
 def question_name(query: bytes) -> bytes:
     """The name that a query asks for, in wire form and lower case; empty if it cannot be parsed."""
-    return _section(query)[:-4].lower()
+    return _section(query)[:-4].lower()  # without the type and the class
 
 
 def question_type(query: bytes) -> int:
@@ -227,8 +239,8 @@ def truncate(reply: bytes, size: int) -> bytes:
     if len(reply) <= size:
         return reply
     edns = _edns_for(reply)
-    counts = struct.pack(">HHHH", 1, 0, 0, edns != b"")
-    return reply[:2] + bytes([reply[2] | 0x02, reply[3]]) + counts + _section(reply) + edns
+    counts = struct.pack(">HHHH", 1, 0, 0, edns != b"")  # one question, and only EDNS as a record
+    return reply[:2] + bytes([reply[2] | _IS_TRUNCATED, reply[3]]) + counts + _section(reply) + edns
 
 
 def _error(message: dns.message.Message, rcode: dns.rcode.Rcode) -> bytes:

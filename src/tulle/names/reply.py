@@ -20,7 +20,8 @@ from tulle.names.question import AAAA, COPIED_FLAGS, HEADER, PTR, SOA, A, Questi
 RECORD = 16
 """Bytes of a record with an IPv4 address."""
 
-_ASKED_NAME = b"\xc0\x0c"
+_POINTER = 0xC0  # the top two bits of a compression pointer; its other 14 bits are an offset in the message
+_ASKED_NAME = bytes((_POINTER, HEADER))  # the question's name begins right after the header
 _FLAGS_AND_COUNTS = struct.Struct(">HHHHH")
 _RECORD_HEAD = struct.Struct(">HHIH")  # type, class, TTL, and length of the data
 _TIMES = struct.Struct(">IIIII")  # serial, refresh, retry, expire, and the TTL of negative answers
@@ -28,6 +29,7 @@ _IN = 1
 _AUTHORITATIVE = int(dns.flags.QR | dns.flags.AA | dns.flags.RA)
 _NOT_AUTHORITATIVE = int(dns.flags.QR | dns.flags.RA)
 _TRUNCATED = int(dns.flags.TC)
+_RCODE_MASK = 0x0F  # the error code, in the second byte of the flags
 _NXDOMAIN = int(dns.rcode.NXDOMAIN)
 
 
@@ -128,9 +130,9 @@ class Replies:
         soa = self._soas.get(len(question.name))
         if soa is None:
             at = HEADER + len(question.name) - len(self._domain)
-            domain = bytes((0xC0 | at >> 8, at & 0xFF))
+            domain = bytes((_POINTER | (at >> 8), at & 0xFF))
             times = _TIMES.pack(1, 3600, 600, 86400, self._ttl)
-            data = domain + b"\x0ahostmaster" + domain + times
+            data = domain + b"\x0ahostmaster" + domain + times  # the server, the contact, the timers
             soa = domain + _RECORD_HEAD.pack(SOA, _IN, self._ttl, len(data)) + data
             self._soas[len(question.name)] = soa
         return soa
@@ -138,7 +140,7 @@ class Replies:
 
 def is_nxdomain(answer: bytes) -> bool:
     """Whether an answer says that the name does not exist."""
-    return answer[1] & 15 == _NXDOMAIN
+    return (answer[1] & _RCODE_MASK) == _NXDOMAIN
 
 
 def _head(question: Question, flags: int, answers: int = 0, authority: int = 0) -> bytes:

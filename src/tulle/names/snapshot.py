@@ -43,7 +43,7 @@ class SavedHost(msgspec.Struct, omit_defaults=True):
 
     def entries(self, peer: PeerName) -> dict[Key, Entry]:
         versions = {Key(name, peer, ident, address): version for name, ident, address, version in self.names}
-        return {key: Entry(key, version, 0) for key, version in versions.items()}
+        return {key: Entry(key, version, tombstone=0) for key, version in versions.items()}
 
 
 def decode(records: Iterable[tuple[str, str, bytes]]) -> dict[PeerName, SavedHost]:
