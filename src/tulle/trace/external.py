@@ -34,7 +34,8 @@ def unpublished(end: Location, port: str, others: Sequence[str]) -> Trace:
     advice = _how_to_publish(end, port)
     if others:
         advice = f"its published ports are {', '.join(others)}; name one, or {advice}"
-    text = f"clients outside reach it only through a published port{port and f', and {port} is none'}"
+    about_port = f", and {port} is none" if port else ""
+    text = f"clients outside reach it only through a published port{about_port}"
     return Trace(reached=False, steps=[End(end).step("problem", text, advice)], end=end)
 
 
@@ -99,11 +100,13 @@ def through_port(
         for step in in_firewall(host, found.dropped)
     ]
     blocked = {step.location for step in dropped if step.status == "problem"}
+    # One host that forwards is enough.
     is_forwarded = any(step.status == "ok" and step.location not in blocked for step in at_hosts)
     reached = is_forwarded and all(step.status != "problem" for step in at_backends)
     text = "is outside, so packets were sent from the hosts; firewalls and forward rules are not tested"
     steps = [Step(location=client, detail="", status="note", text=text), *at_hosts, *dropped, *at_backends]
-    return Trace(reached=reached, steps=steps, end=ends[0][0].location if ends else None)
+    first_backend = next((end.location for end, _ in ends), None)
+    return Trace(reached=reached, steps=steps, end=first_backend)
 
 
 def _ingress(host: str, client: str, port: str, found: IngressState | str, has_policy: bool) -> Step:
@@ -171,13 +174,15 @@ def from_vpn_client(client: Location, gateways: Sequence[str], path: TracedPath)
             Step(location=client.name, detail=client.address, status="problem", text=text, advice=advice)
         ]
     elif end.location.network != client.network:
-        option = end.location.network and f" --network {shell_word(end.location.network)}"
+        option = f" --network {shell_word(end.location.network)}" if end.location.network else ""
         advice = f"add another one: `tulle client add NAME{option}`"
         steps = [end.step("problem", f"is not on the network of the client {client.name}", advice)]
     else:
         last = end.refusal or end.step("ok", "accepts this client")
         steps = [here.step("note", "is a connected client; no packets were sent from it"), *hosts(path)]
-        steps.append(last if path.port is None else _port_step(end, path.port, path.udp, path.version == 6))
+        steps.append(
+            last if path.port is None else _port_step(end, path.port, path.udp, ipv6=path.version == 6)
+        )
     reached = all(step.status in ("ok", "note") for step in steps)
     return Trace(reached=reached, steps=steps, end=end.location)
 
@@ -207,7 +212,7 @@ def from_host(path: TracedPath) -> Trace:
     elif path.port is None:
         steps.append(end.step("ok", "answers"))
     else:
-        steps.append(_port_step(end, path.port, path.udp, path.version == 6))
+        steps.append(_port_step(end, path.port, path.udp, ipv6=path.version == 6))
         if steps[-1].status == "ok" and not path.port_is_open:
             steps[-1] = end.step("problem", f"port {path.port} does not answer, although a process listens")
     reached = replies.any and end.refusal is None and (path.port is None or path.port_is_open)

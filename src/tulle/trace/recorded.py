@@ -30,7 +30,7 @@ class RecordedContainers:
     def stopped(self, text: str) -> Trace | None:
         """The result that lists the stopped containers that match ``text``; None if there are none."""
         matches = [record for record in self._records if not record.runs and self._locations(record, text)]
-        return self._not_running(text, matches, None) if matches else None
+        return self._not_running(text, matches, start=None) if matches else None
 
     def in_own_project(self, starts: Sequence[Location], text: str) -> list[Location] | Trace:
         """Search for the destination ``text`` in the Compose project of the source.
@@ -41,15 +41,17 @@ class RecordedContainers:
         ``starts``: the candidates for the source. They can be in several projects, if the source's name is
         ambiguous.
         """
-        running, stopped = [], []
+        running, matches = [], []
         # A second copy is a container whose service has its data on another host. It runs without DNS names,
         # so no client connects to it.
         records = [record for record in self._records if not (record.runs and record.is_second_copy)]
         for project in dict.fromkeys(filter(None, map(self._project_at, starts))):
             own = [each for each in records if each.project == project and self._locations(each, text)]
             running += [at for record in own if record.runs for at in self._locations(record, text)]
-            stopped += own
-        return self._not_running(text, stopped, starts[0]) if stopped and not running else running
+            matches += own
+        if matches and not running:  # all matches are stopped
+            return self._not_running(text, matches, start=starts[0])
+        return running
 
     def _project_at(self, location: Location) -> str:
         """The Compose project of the running container there; "" if it has none, or no record."""
@@ -90,7 +92,7 @@ class RecordedContainers:
             which = "does not run" if name == text else f"{name} does not run"
             command = f"podman start {name}" if record.runtime == "podman" else f"docker start {name}"
             # Each replica has its own data, so only the user knows which of several is the right one.
-            condition = f"if {name} on {host} should run" if records[1:] else "to start it"
+            condition = f"if {name} on {host} should run" if len(records) > 1 else "to start it"
             advice = f"{condition}, run `{command}` on {host}"
             steps.append(
                 Step(location=text, detail="", status="problem", text=f"{which} (on {host})", advice=advice)
