@@ -81,7 +81,9 @@ class CloneGuard(Feature):
         host without other hosts can never complete its move, so it shows the note only until its next start.
         """
         options, hosts = self._core.options, self._core.runner.node.hosts
-        if not self._moves().pending or not (self._is_first_start_here or len(hosts.all()) > 1):
+        if not self._moves().pending:
+            return []
+        if not self._is_first_start_here and len(hosts.all()) <= 1:
             return []
         return [
             Problem(
@@ -93,6 +95,7 @@ class CloneGuard(Feature):
         ]
 
     def _moves(self) -> Moves:
+        """The current moves. Unlike ``identity.moves``, they include a move completed since the start."""
         return self._core.runner.node.mesh.update_moves(now())
 
     async def _complete_move(self) -> None:
@@ -118,7 +121,7 @@ class CloneGuard(Feature):
             log.debug("%s calls this machine a clone, but has no proof", event.witness)
             return
         log.error("this machine is a copy of a host that still runs, according to %s", event.witness)
-        core.ending.set()  # even if the file cannot be written
+        core.ending.set()  # first, so that the daemon stops even if the file cannot be written
         safeguards.write(Path(core.options.state_dir, CLONE_FILE), f"{format_name(identity.name)}\n".encode())
         self._store(identity.moves.overruling())
         core.restart()
@@ -130,18 +133,19 @@ def move_proof(identity: Identity) -> str:
     Other hosts get this proof in the handshake, and show it to the previous machine if that runs again. A
     pending move is counted as completed, because it can complete without a new handshake.
     """
-    if not any(identity.moves):
+    moves = identity.moves
+    if not moves.pending and not moves.completed:
         return ""
-    completed = identity.moves.completed + bool(identity.moves.pending)
+    completed = moves.completed + (1 if moves.pending else 0)
     signature = identity.host_key.sign(_PROOF_CONTEXT, _signed_text(identity.name, completed))
     return f"{completed}:{b64encode(signature).decode()}"
 
 
 def is_credible(proof: str, identity: Identity) -> bool:
-    """Whether to believe a host that calls this machine a clone, and shows the rival's ``move_proof``.
+    """Whether to believe a host that calls this machine a clone, and shows the other machine's proof.
 
     A machine with a pending move needs no proof, because it knows that it is a copy. Any other machine needs
-    proof of a later move, signed with the host key that both machines have.
+    a ``move_proof`` with more moves than its own, signed with the host key that both machines have.
     """
     if identity.moves.pending:
         return True
@@ -184,18 +188,16 @@ def renew_if_cloned(options: LaunchOptions, store: Store, records: list[Record],
     records; their addresses are later claimed again, or replaced. Raises StorageError.
     """
     machine = this_machine()
-    if (
-        options.invitation is None
-        or not options.invitation.is_ephemeral
-        or not made_elsewhere(records, machine)
-    ):
+    is_ephemeral = options.invitation is not None and options.invitation.is_ephemeral
+    if not is_ephemeral or not made_elsewhere(records, machine):
         return records
     log.info("the state in %s is from another machine, so this host joins as a new host", options.state_dir)
     kinds = [kind for kind in CORE_KINDS if kind.of_cluster]
-    former = [record for record in records if any(kind.describes(record) for kind in kinds)]
+    of_cluster = [record for record in records if any(kind.describes(record) for kind in kinds)]
+    deletions = [Save(record.kind, record.key, None) for record in of_cluster]
     store.commit(
         [
-            *(Save(record.kind, record.key, None) for record in former),
+            *deletions,
             remove_key(Path(options.state_dir)),
             name_record(random_name(rng)),
             machine_record(machine),

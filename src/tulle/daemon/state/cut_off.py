@@ -42,7 +42,9 @@ class CutOff(msgspec.Struct, frozen=True):
     """One container that has lost one network."""
 
     container: Container
-    engine: str  # an ``Engine``'s name. DOCKER_NETWORK: Docker has connected it; DOCKER: tulle has
+    engine: str
+    """The name of an ``Engine``. A Docker container has DOCKER_NETWORK if it was on a network of tulle's
+    Docker driver, and DOCKER if tulle itself had attached it."""
     network: str  # for DOCKER_NETWORK, the name in Docker
     remedy: str  # how the user connects it again
     was_stopped: bool = False  # the container was not running when the host left
@@ -55,7 +57,8 @@ class CutOffContainers:
         self._state_dir = state_dir
         self._file = Path(state_dir, FILE)
         self._is_leaving = False
-        """Set by ``record``. Its containers stay connected for a moment, but must remain in the file."""
+        """Set by ``record``. The recorded containers stay connected for a moment, so ``problems`` would take
+        them for reconnected. It must not drop them from the file then."""
 
     def read(self) -> list[CutOff]:
         try:
@@ -94,11 +97,13 @@ class CutOffContainers:
                 entries += await _on_docker_networks(docker, veths)
             except UserError as error:
                 warnings.append(f"cannot list the containers that lose their Docker networks: {error}")
-        if docker is not None and fail_fast_file.exists(driver):  # the driver runs, or has left networks
+        # That file exists while the driver runs, and while Docker still has networks of the driver.
+        if docker is not None and fail_fast_file.exists(driver):
             try:
                 entries += await _stopped(docker, driver)
             except UserError as error:  # no warning, because stopped containers lose no settings
                 log.info("cannot list the stopped containers: %s", error)
+        # A new entry replaces an entry of an earlier ``cluster leave`` for the same container and network.
         latest = {(entry.container.id, entry.network): entry for entry in (*self.read(), *entries)}
         try:
             await self._write(list(latest.values()))
@@ -228,14 +233,15 @@ async def _is_cut_off(entry: CutOff, endpoints: Endpoints, inventory: Inventory)
     """
     if entry.was_stopped:
         return False
-    if endpoints.of(entry.container.id) and entry.engine != DOCKER_NETWORK.name:
-        return False  # it is attached again. Docker's networks are compared by name below
-    if not _is_of_docker(entry):
+    is_attached_again = endpoints.of(entry.container.id) and entry.engine != DOCKER_NETWORK.name
+    if is_attached_again:
+        return False
+    if not _is_of_docker(entry):  # it stays as long as it runs
         return await netns_lookup.exists(entry.container)
     known = inventory.get(entry.container.id)
     if known is None:
         return Runtime.DOCKER in inventory.unlisted  # it was removed, unless Docker has not responded yet
-    return entry.network not in known.networks
+    return entry.network not in known.networks  # it stays until Docker lists it on that network again
 
 
 def _runs(entry: CutOff, inventory: Inventory) -> bool:

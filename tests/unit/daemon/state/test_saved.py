@@ -20,7 +20,8 @@ from tulle.daemon.state.identity import (
     this_machine,
 )
 from tulle.daemon.state.password_mark import new_salt, password_mark, salt_record, saved_salt
-from tulle.daemon.state.saved_state import flags_for_bridge, saved_password_mark
+from tulle.daemon.state.same_cluster import saved_password_mark
+from tulle.daemon.state.saved_state import flags_for_bridge
 from tulle.daemon.state.saved_targets import (
     launch_peers_record,
     restored_seeds,
