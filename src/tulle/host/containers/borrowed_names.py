@@ -5,7 +5,18 @@ example ``eth1``. A later tulle network may ask for ``eth1`` as its ``interface_
 (the *lender*) is then renamed, and the tulle interface (the *borrower*) takes the name.
 
 Docker removes an interface by the name that it gave to it, so the lender gets its name back when the borrower
-leaves. Meanwhile, the lender is named after the borrower's veth, and has its former name as its alias.
+leaves. Besides its name, an interface has an *alias*, which is only a note, and may have an *altname*, by
+which the kernel finds it too. For a borrower with the host-side veth ``teXXXX``, they change like this:
+
+                                     lender           borrower
+                                     name    alias    name     altname
+    before                           eth1             tiXXXX
+    after ``borrow``                 gwXXXX  eth1     tiXXXX
+    after Docker's move              gwXXXX  eth1     tiXXXX0
+    after ``interface_names.rename`` gwXXXX  eth1     eth1     tiXXXX0
+    after ``give_back``              eth1             tiXXXX   tiXXXX0
+
+So the lender's alias remembers the lent name, and Docker still finds the borrower as ``tiXXXX0``.
 """
 
 import errno
@@ -51,25 +62,20 @@ async def borrow(container: Container, veth: str, name: str) -> bool:
 def give_back(host: Rtnl, inside: Rtnl, veth: str) -> None:
     """Undo ``borrow`` when the borrower with this host-side veth leaves. Raises OSError.
 
-    Usually, the borrower is renamed to free the name, and the lender takes it again.
-
-    But if the container was meanwhile connected to a bridge network, Docker no longer needed the lender.
-    Docker then removed the interface with the lender's former name, which was in fact the borrower. The signs
-    are that the borrower's veth is gone, and that the default route uses the bridge network's gateway. In
-    that case the lender is deleted, because Docker believes it to be removed.
+    The borrower is renamed to free the name, and the lender takes it again. But if Docker believes that it
+    has removed the lender, the lender is deleted instead.
     """
     if (lender := find_link(inside, _lender_name(veth))) is None:
         return
     borrower_veth = find_link(host, veth)
-    if borrower_veth is None and _has_other_gateway(host, inside):
+    if _docker_removed_wrong_interface(host, inside, borrower_veth):
         inside.send([netlink.delete_link(lender.index)])
         return
-    holder = find_link(inside, lender.alias)
+    name = lender.alias
+    holder = find_link(inside, name)
     if borrower_veth is not None and holder is not None and holder.index == borrower_veth.peer:
-        # The borrower gets the name that it had before Docker moved it. Docker never knew it by the borrowed
-        # name, but by the name that Docker chose, which is still its altname.
-        _rename(inside, holder.index, waiting_name(veth))
-    _rename(inside, lender.index, lender.alias)
+        _rename(inside, holder.index, waiting_name(veth))  # the borrower still has the name
+    _rename(inside, lender.index, name)
 
 
 def lent_name(link: Link) -> str:
@@ -77,14 +83,21 @@ def lent_name(link: Link) -> str:
     return link.alias if link.name.startswith(_LENDER) else ""
 
 
-def _has_other_gateway(host: Rtnl, inside: Rtnl) -> bool:
-    """Whether the container is on docker_gwbridge, but has a default route through another gateway."""
+def _docker_removed_wrong_interface(host: Rtnl, inside: Rtnl, borrower_veth: Link | None) -> bool:
+    """Whether Docker meant to remove the lender, but removed the borrower, which had the lender's name.
+
+    Docker no longer needs the lender once the container is connected to a bridge network. So the signs are
+    that the borrower's veth is gone, and that a default route uses another gateway than docker_gwbridge's.
+    """
+    if borrower_veth is not None:
+        return False
     gwbridge, routes = find_gwbridge_link(host, inside), inside.dump(netlink.list_routes(netlink.MAIN_TABLE))
     gateways = {route.gateway for route in routes if route.is_default}
     return gwbridge is not None and bool(gateways - {"", str(gwbridge.gateway)})
 
 
 def _lender_name(veth: str) -> str:
+    """``gwXXXX`` for ``teXXXX``."""
     return f"{_LENDER}{veth[2:]}"
 
 
@@ -98,5 +111,6 @@ def _rename(inside: Rtnl, index: int, name: str, alias: str = "") -> None:
         # Before Linux 6.2, the link must be down (``dev_change_name``), which deletes its routes.
         routes = inside.dump(netlink.list_routes(netlink.MAIN_TABLE, index))
         down, up = netlink.set_link(index, up=False), netlink.set_link(index, up=True)
+        # The kernel accepts a route through a gateway only after the direct route to that gateway.
         direct_first = sorted(routes, key=lambda route: bool(route.gateway))
         inside.send([down, renaming, up, *map(netlink.append_route, direct_first)])

@@ -29,22 +29,25 @@ from tulle.host.containers.reannounce import EndpointAnnouncements
 from tulle.host.netlink import requests as netlink
 from tulle.networks.endpoints import Change, Container, Endpoint
 
-_SETUP_TIMEOUT, _SETUP_PAUSE = 5.0, 0.05
-"""Seconds for which a caller waits until an engine has set up an interface, and between two checks."""
+_SETUP_TIMEOUT = 5.0  # seconds that ``complete`` waits until Docker has set an interface up
+_SETUP_PAUSE = 0.05  # seconds between two checks of the interface
+_NAMESPACE_TIMEOUT = 5.0  # seconds to watch for a namespace that Docker is about to create
+_NAMESPACE_PAUSE = 0.005  # seconds between two checks for the namespace
 
-_NAMESPACE_TIMEOUT, _NAMESPACE_PAUSE = 5.0, 0.005
-"""Seconds to watch for a namespace that an engine is about to create, and between two checks."""
-
-_ROUTED_PREFIX, _OTHER_PREFIX = 27, 24
-"""Prefix lengths of the route to the host that ``_restore_routes`` adds, for an interface with and without
-egress. Several interfaces of a container may have the same route: see the Docker driver's ``host_route``."""
+# The prefix lengths of the route to the host that ``_restore_routes`` adds. Several interfaces of a container
+# may have such a route, and the longer prefix wins: see the Docker driver's ``host_route``.
+_PREFIX_WITH_EGRESS = 27
+_PREFIX_WITHOUT_EGRESS = 24
 
 log = logging.getLogger(__name__)
 
 
 class Phase(Enum):
-    """How much tulle knows of an endpoint's container. It follows from the endpoint, which a veth's alias
-    stores, so the next daemon continues in the same phase."""
+    """How much tulle knows of an endpoint's container.
+
+    The phase is computed from the endpoint, which is stored in the alias of its host-side veth. So the next
+    daemon continues in the same phase.
+    """
 
     UNASSIGNED = auto()  # the interface is for no container yet, or Docker has taken it back
     ASSIGNED = auto()  # the path of the network namespace is known: ``Container.reference``
@@ -116,7 +119,7 @@ class MovedInterfaces:
             return
         try:
             found = await netns_lookup.find_container(endpoint.container.reference)
-            if self._endpoints.at(veth_name) == endpoint:
+            if self._endpoints.at(veth_name) == endpoint:  # it has not changed during the lookup
                 await self.assign(veth_name, replace(endpoint.container, namespace=found.namespace))
         except (UserError, OSError) as error:
             log.debug("the namespace of %s is not known: %s", veth_name, error)
@@ -149,7 +152,8 @@ class MovedInterfaces:
         After an error or a timeout, a check continues in the background, and reports a lasting error.
         """
         try:
-            if await self._try_to_complete(veth_name, _SETUP_TIMEOUT) is None:
+            retry_delay = await self._try_to_complete(veth_name, wait=_SETUP_TIMEOUT)
+            if retry_delay is None:
                 return
         except (OSError, UserError) as error:
             log.debug("the interface of the container at %s is completed later: %s", veth_name, error)
@@ -163,8 +167,9 @@ class MovedInterfaces:
         """
         try:
             await self.identify(veth_name)
-            # ``_limit_arp`` sends announcements, so retries (no ``wait``) skip it while the link is down.
-            if wait or await veth.index_inside(veth_name):
+            # ``_limit_arp`` sends announcements, so retries skip it while the link is down.
+            is_first_attempt = bool(wait)
+            if is_first_attempt or await veth.index_inside(veth_name):
                 await self._limit_arp(veth_name)
             if not await wait_until(lambda: self._complete_if_up(veth_name), wait, _SETUP_PAUSE):
                 return RETRY_DELAY
@@ -188,17 +193,19 @@ class MovedInterfaces:
 
     async def _complete_if_up(self, veth_name: str) -> bool:
         """Add the routes and IPv6 if Docker has set the interface up. Returns False to be called again."""
-        index, endpoint = await veth.index_inside(veth_name), self._endpoints.at(veth_name)
+        index = await veth.index_inside(veth_name)  # the interface's index in the container; 0 while down
+        endpoint = self._endpoints.at(veth_name)
         if index is None or endpoint is None or Phase.of(endpoint) is Phase.UNASSIGNED:
             return True  # the veth is gone, or in no container
-        if not index:  # still down
+        if not index:
             return False
         used_config = self._registry.config
         completed = await veth.complete(endpoint, index, used_config)
         self._default_routes.request_check(veth_name)  # only now is the interface in the container
-        if veth_name in self._registry.config.without_ipv6 - used_config.without_ipv6:
-            return False  # ``Veths.turn_off_ipv6`` ran meanwhile, and ``complete`` may have undone it
-        if self._endpoints.at(veth_name) == endpoint:
+        ipv6_turned_off_meanwhile = self._registry.config.without_ipv6 - used_config.without_ipv6
+        if veth_name in ipv6_turned_off_meanwhile:
+            return False  # ``veth.complete`` may have turned it on again, so repeat with the new config
+        if self._endpoints.at(veth_name) == endpoint:  # or else ``completed`` would overwrite a newer value
             self._registry.put(completed)
         self._registry.check_ipv6_later(veth_name)  # even if the endpoint has changed meanwhile
         return True
@@ -207,7 +214,8 @@ class MovedInterfaces:
 
     def link_is_up(self, endpoint: Endpoint, up_count: int) -> None:
         """Restore the routes of an interface that was down. ``up_count``: how often its veth has come up."""
-        if endpoint.engine.moves_interface and up_count > self._up_counts.get(endpoint.veth, 1):
+        handled_count = self._up_counts.get(endpoint.veth, 1)  # the first time is Docker's own setup
+        if endpoint.engine.moves_interface and up_count > handled_count:
             self._up_counts[endpoint.veth] = up_count
             self._registry.tasks.spawn(self._restore_routes(endpoint))
 
@@ -220,7 +228,7 @@ class MovedInterfaces:
             if not await veth.is_completed(endpoint, resolver):
                 await self._restore_routes(endpoint)
         except (OSError, UserError) as error:
-            if not netns_lookup.means_gone(error):
+            if not netns_lookup.means_gone(error):  # its state is unknown, and restoring is safe to repeat
                 await self._restore_routes(endpoint)
 
     async def _restore_routes(self, endpoint: Endpoint) -> None:
@@ -230,7 +238,7 @@ class MovedInterfaces:
         """
         await self.complete(endpoint.veth)
         if (resolver := self._registry.config.resolver) is not None:
-            length = _ROUTED_PREFIX if endpoint.has_egress else _OTHER_PREFIX
+            length = _PREFIX_WITH_EGRESS if endpoint.has_egress else _PREFIX_WITHOUT_EGRESS
             to_host = IPv4Network((resolver, length), strict=False)
             await self._requests.send(
                 endpoint, [lambda index: netlink.on_link_route(index, to_host, yielding=True)]

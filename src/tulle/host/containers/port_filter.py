@@ -47,8 +47,8 @@ _ARRIVING = nft.Chain("prerouting", "prerouting", "filter", -150)
 _NEW, _HOST, _CLIENTS, _OUTSIDE = map(nft.Chain, ("new", "host", "clients", "outside"))
 _LOOPBACK_INDEX = 1
 _RESET: Expression = {"reject": {"type": "tcp reset"}}
-_ECHO_REQUESTS = {"icmp": 8, "ipv6-icmp": 128}
-_ICMP_TYPE = transport(0, 8)
+_ECHO_REQUESTS = {"icmp": 8, "ipv6-icmp": 128}  # the ICMP type of a ping, by protocol
+_ICMP_TYPE = transport(0, 8)  # the first 8 bits of the ICMP header
 _ENGINE_INTERFACES = "eth*"
 _SUBINTERFACE_KINDS = "macvlan", "ipvlan"
 _IS_IPV4 = match(meta("nfproto"), "ipv4")
@@ -68,14 +68,22 @@ def apply(host: Rtnl, inside: Rtnl, access: OtherAccess, tulle_bridge: str) -> N
 
     The calling thread is in the container. ``host`` and ``inside`` are netlink sockets on the host and there.
     """
+    new, from_bridge_subnets = _new_chain(host, inside, tulle_bridge)
+    _write(
+        [*new, *_host_chain(access), *_clients_chain(access, from_bridge_subnets), *_outside_chain(access)]
+    )
+
+
+def _new_chain(host: Rtnl, inside: Rtnl, tulle_bridge: str) -> tuple[list[nft.Rule], list[list[Expression]]]:
+    """The rules of the chain ``new``, and for each bridge the expressions that match its other containers."""
     rules: list[nft.Rule] = []
     unchecked: list[nft.Rule] = []
-    from_bridge_subnets: list[list[Expression]] = []  # they match the other containers on each bridge
-    # The chain ``new``.
+    from_bridge_subnets: list[list[Expression]] = []
     for link in list_links(inside):
         on_link, bridge = match(meta("iif"), link.index), _bridge_of(host, link)
-        needs_no_check = bridge.name == tulle_bridge if bridge is not None else not _is_of_engine(link)
-        if needs_no_check:
+        is_of_tulle = bridge is not None and bridge.name == tulle_bridge
+        is_containers_own = bridge is None and not _is_of_engine(link)
+        if is_of_tulle or is_containers_own:
             unchecked.append((_NEW.name, "tulle's or the container's own", [on_link, ACCEPT]))
             continue
         gateways = _addresses_of(host, bridge.index) if bridge is not None else []
@@ -92,18 +100,24 @@ def apply(host: Rtnl, inside: Rtnl, access: OtherAccess, tulle_bridge: str) -> N
                 rules.append((_NEW.name, "the host", [*from_host, goto(_HOST.name)]))
                 from_bridge_subnets.append([arrives, match(source, prefix(gateway.network))])
             rules.append((_NEW.name, "another driver", [arrives, goto(_CLIENTS.name)]))
-    rules += unchecked
+    rules += unchecked  # after the checks, because redirected packets arrive on tulle's interface too
     # Close the interfaces that `docker network connect` adds later, even while the daemon is down. They can
     # have any name, so match their kind too. The container's own tunnels and bridges have other kinds.
     later = [match(meta("iifkind"), kind) for kind in ("veth", *_SUBINTERFACE_KINDS)]
     later.append(match(meta("iifname"), _ENGINE_INTERFACES))
     rules += ((_NEW.name, "a later network", [arrives, DROP]) for arrives in later)
+    return rules, from_bridge_subnets
 
-    # The chain ``host``.
-    rules += ((_HOST.name, "loopback ports", [*_to(ports), ACCEPT]) for ports in access.loopback_ports)
-    rules.append((_HOST.name, "", [goto(_OUTSIDE.name)]))
 
-    # The chain ``clients``: containers that an allow rule names, and then the rules with a subnet.
+def _host_chain(access: OtherAccess) -> Iterator[nft.Rule]:
+    for ports in access.loopback_ports:
+        yield _HOST.name, "loopback ports", [*_to(ports), ACCEPT]
+    yield _HOST.name, "", [goto(_OUTSIDE.name)]
+
+
+def _clients_chain(access: OtherAccess, from_bridge_subnets: list[list[Expression]]) -> list[nft.Rule]:
+    """Admit the containers that an allow rule names, and then the allowed subnets. Drop other containers."""
+    rules: list[nft.Rule] = []
     for address, mac, its_rules in access.neighbours:
         # The MAC address tells this container from a later one with the same IP address. For IPv6, only the
         # MAC address is known.
@@ -118,22 +132,28 @@ def apply(host: Rtnl, inside: Rtnl, access: OtherAccess, tulle_bridge: str) -> N
     # Drop without a reset, so that a container that has just started retries until the table has its address.
     rules += ((_CLIENTS.name, "other containers", [*sender, DROP]) for sender in from_bridge_subnets)
     rules.append((_CLIENTS.name, "", [goto(_OUTSIDE.name)]))
+    return rules
 
-    # The chain ``outside``.
-    rules += _admit(_OUTSIDE, [], filter(is_for_outside, access.rules))
+
+def _outside_chain(access: OtherAccess) -> Iterator[nft.Rule]:
+    yield from _admit(_OUTSIDE, [], filter(is_for_outside, access.rules))
     if nft.can_reject():
-        rules.append((_OUTSIDE.name, "", [match(meta("l4proto"), "tcp"), _RESET]))
-    _write([*rules, (_OUTSIDE.name, "", [DROP])])
+        yield _OUTSIDE.name, "", [match(meta("l4proto"), "tcp"), _RESET]
+    yield _OUTSIDE.name, "", [DROP]
 
 
 def _admit(chain: nft.Chain, sender: list[Expression], rules: Iterable[Rule]) -> Iterator[nft.Rule]:
     """Accept a sender at the ports of these rules. A sender that may use a port may also ping."""
-    uses: list[list[Expression]] = []
+    uses: list[list[Expression]] = []  # each entry matches one kind of allowed traffic
     for rule in rules:
+        if not rule.ports:
+            uses.append([])  # without conditions, so it matches all traffic
+            continue
         protocols = [rule.protocol] if rule.protocol else ["tcp", "udp"]
         ranges = (PortRange(protocol, rule.ports[0], rule.ports[-1]) for protocol in protocols)
-        uses += map(_to, ranges) if rule.ports else [[]]
-    uses += [[match(meta("l4proto"), protocol)] for protocol in _ECHO_REQUESTS] if uses else []
+        uses += map(_to, ranges)
+    if uses:
+        uses += [[match(meta("l4proto"), protocol)] for protocol in _ECHO_REQUESTS]
     return ((chain.name, "", [*sender, *use, ACCEPT]) for use in uses)
 
 
@@ -179,6 +199,7 @@ def _to(ports: PortRange) -> list[Expression]:
 def _bridge_of(host: Rtnl, link: Link) -> Link | None:
     """The host's bridge to which an interface of the container is connected."""
     veth = link_at(host, link.peer) if link.kind == "veth" and link.peer_namespace is not None else None
+    # ``link.peer`` may be an index in another namespace than the host's, so check that the veth points back.
     return link_at(host, veth.master) if veth and veth.master and veth.peer == link.index else None
 
 

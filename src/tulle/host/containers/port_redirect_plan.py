@@ -2,7 +2,12 @@
 
 Docker delivers published ports to the container's interface on docker_gwbridge. The redirect hands these
 packets to the tulle interface, sends the replies back, and hides the address on docker_gwbridge from
-applications. ``port_redirect`` explains the parts.
+applications. ``port_redirect`` explains the parts. In short, the container gets:
+
+- the *request program* (eBPF), which hands packets from docker_gwbridge to the tulle interface;
+- *reply programs* on its tulle interfaces, which hand the replies back;
+- a DNAT rule from its address on docker_gwbridge to its tulle address;
+- its default route on the tulle interface, although the gateway is still Docker's.
 
 ``plan`` compares what is ``Wanted`` with the container's state (``Sandbox``), and returns the missing steps.
 """
@@ -39,7 +44,7 @@ class Wanted(msgspec.Struct, frozen=True):
     bridge_mac: str  # of tulle's bridge on the host
     hide: bool  # whether to hide the address on docker_gwbridge
     guard: bool  # whether to restrict that interface to replies
-    is_starting: bool = False  # the caller runs ``forget_early_clients`` later
+    is_starting: bool = False  # the container is starting, and the caller does ``FORGET_EARLY_CLIENTS`` later
 
 
 class TulleInterface(msgspec.Struct, frozen=True):
@@ -48,7 +53,7 @@ class TulleInterface(msgspec.Struct, frozen=True):
     index: int
     address: IPv4Address
     has_program: bool = False
-    is_at_right_hook: bool = False  # as ``port_replies`` chooses it
+    is_at_right_hook: bool = False  # the program is at the eBPF hook that ``port_replies`` chooses
     settings: Redirect | None = None  # what the program's map contains
 
 
@@ -61,7 +66,8 @@ class Sandbox(msgspec.Struct, frozen=True):
     # The first tulle interface:
     is_up: bool = True
     mtu: int = 0
-    has_neighbour: bool = False  # for Docker's gateway; a link that goes down loses it and its routes
+    has_neighbour: bool = False
+    """It has a neighbour entry for Docker's gateway. A link that goes down loses the entry and its routes."""
     # The interface on docker_gwbridge:
     gwbridge_name: str = ""
     gwbridge_mtu: int = 0
@@ -99,10 +105,12 @@ class Action(Enum):
     ATTACH_REPLY_PROGRAMS = auto()
     ATTACH_REQUEST_PROGRAM = auto()
     ATTACH_ARP_PROGRAMS = auto()  # ARP keeps working for the hidden address
-    UPDATE_GUARD = auto()  # this and the next three are planned again even if done, and then do nothing
+    # The next four are planned again even if they are done, and then do nothing.
+    UPDATE_GUARD = auto()  # apply ``Wanted.guard``
     RESTRICT_IPV6_ROUTE = auto()
-    EXEMPT_REPLIES = auto()
-    HIDE = auto()
+    EXEMPT_REPLIES = auto()  # replies need not follow a default route that the container has set
+    HIDE = auto()  # the address on docker_gwbridge
+
     WRITE_DNAT = auto()
     FORGET_EARLY_CLIENTS = auto()  # conntrack entries from before the DNAT
     VERIFY_REPLIES = auto()
@@ -121,7 +129,7 @@ class Reveal(msgspec.Struct, frozen=True):
 
 
 class MarkAsSetUp(msgspec.Struct, frozen=True):
-    """Attach a reply program without settings, which only shows that ``set_up`` has run."""
+    """Attach a reply program without settings, which only records that this interface has been handled."""
 
     index: int
 
@@ -137,14 +145,8 @@ def plan(sandbox: Sandbox, wanted: Wanted) -> list[Step]:
     redirect = wanted.redirect
     if redirect is None:
         return _leave_to_bridge(sandbox) if sandbox.interfaces else []
-    # A strict rp_filter on docker_gwbridge would drop the host's ARP requests, because the route back to the
-    # host uses the tulle interface. A loose filter suffices, except for frames above ``max_length``. These
-    # are not redirected, and even a loose filter drops them if the interface has no address. In that case,
-    # either the filter is disabled, or the address stays visible.
-    keeps_large_frames = redirect.max_length != ANY_LENGTH
-    disables_filter = keeps_large_frames and sandbox.can_disable_rp_filter
-    needs_address = keeps_large_frames and not disables_filter
-    steps: list[Step] = [Action.DISABLE_RP_FILTER if disables_filter else Action.LOOSEN_RP_FILTER]
+    rp_filter_step, needs_address = _rp_filter(sandbox, redirect)
+    steps: list[Step] = [rp_filter_step]
     if sandbox.must_wait:
         return steps
     is_new = sandbox.current != redirect
@@ -155,18 +157,37 @@ def plan(sandbox: Sandbox, wanted: Wanted) -> list[Step]:
     # Move the routes only for a new redirect, or after the link was down. At other times, the container may
     # have changed its routes on purpose, as a VPN client does.
     to_move: list[Route] = []
-    if (is_new or not sandbox.has_neighbour) and sandbox.is_up:
+    was_down = not sandbox.has_neighbour
+    if (is_new or was_down) and sandbox.is_up:
         to_move = _dockers_default_routes(sandbox, redirect)
         steps.append(_move_routes(sandbox, redirect, wanted.bridge_mac, to_move))
     if needs_programs:
         steps.append(Action.ATTACH_REQUEST_PROGRAM)
     if not sandbox.has_arp_programs:
         steps.append(Action.ATTACH_ARP_PROGRAMS)
-    steps += [Action.UPDATE_GUARD, *([Action.RESTRICT_IPV6_ROUTE] if wanted.guard else [])]
+    steps.append(Action.UPDATE_GUARD)
+    if wanted.guard:
+        steps.append(Action.RESTRICT_IPV6_ROUTE)
     steps += [Action.EXEMPT_REPLIES, _visibility(sandbox, wanted, to_move, needs_address)]
     if is_new or not sandbox.has_arp_programs or not sandbox.has_dnat:
-        steps += [Action.WRITE_DNAT, *([] if wanted.is_starting else [Action.FORGET_EARLY_CLIENTS])]
+        steps.append(Action.WRITE_DNAT)
+        if not wanted.is_starting:
+            steps.append(Action.FORGET_EARLY_CLIENTS)
     return [*steps, Action.VERIFY_REPLIES]
+
+
+def _rp_filter(sandbox: Sandbox, redirect: Redirect) -> tuple[Action, bool]:
+    """The step for the rp_filter on docker_gwbridge, and whether the filter needs the address to be visible.
+
+    A strict filter would drop the host's ARP requests, because the route back to the host uses the tulle
+    interface. A loose filter suffices, unless frames above ``max_length`` stay on docker_gwbridge: even a
+    loose filter drops them if the interface has no address.
+    """
+    if redirect.max_length == ANY_LENGTH:
+        return Action.LOOSEN_RP_FILTER, False
+    if sandbox.can_disable_rp_filter:
+        return Action.DISABLE_RP_FILTER, False
+    return Action.LOOSEN_RP_FILTER, True
 
 
 def _leave_to_bridge(sandbox: Sandbox) -> list[Step]:
@@ -227,7 +248,8 @@ def _visibility(sandbox: Sandbox, wanted: Wanted, to_move: list[Route], needs_ad
         )
     # Hiding the address would delete the link's routes. So it stays if a route remains there after
     # ``_move_routes``, which removes only the routes in ``to_move`` that have Docker's protocol.
-    if any(route not in to_move or route.protocol != netlink.PROTO_BOOT for route in sandbox.gwbridge_routes):
+    removed = [route for route in to_move if route.protocol == netlink.PROTO_BOOT]
+    if any(route not in removed for route in sandbox.gwbridge_routes):
         cause = f"it has added a route through {sandbox.gwbridge_name}"
         return Reveal(cause, "move that route to its tulle interface")
     return Action.HIDE

@@ -49,6 +49,7 @@ from tulle.networks.ipv6 import in_version
 from tulle.networks.port_ranges import PortRange, PortRanges
 
 _REPLY_TABLE = 6784
+"""Plus an interface's index, this is the number of its routing table, and also of its link group."""
 
 # The priorities of the rules, in the order in which the kernel tries them.
 _TO_HOSTS = 6781  # packets to hosts use the interface's table (``reach_host_through``)
@@ -60,10 +61,12 @@ _GWBRIDGE_SPECIFIC_ROUTES, _GWBRIDGE_TABLE = 6786, 6787  # the same two steps fo
 _MAIN_RULE = 32766  # the kernel's rule for the main table
 
 _ENGINE_GROUP = _REPLY_TABLE
-"""The link group of other drivers' links that have had the default route."""
+"""The link group into which ``follow_own_routes`` moves another driver's link that has the default route."""
 _LOCAL = 2  # RTN_LOCAL: the type of a route to an own address
 _ON_LINK = 4  # RTNH_F_ONLINK
-_EXISTS, _NO_IPV6 = frozenset({errno.EEXIST}), frozenset({errno.EAFNOSUPPORT})  # errors to tolerate
+_EXISTS = frozenset({errno.EEXIST})  # an error to tolerate: the rule is already there
+_NO_IPV6 = frozenset({errno.EAFNOSUPPORT})  # an error to tolerate: the kernel has no IPv6
+_LAST_SERVER_PORT = 32767  # the kernel's ephemeral ports begin above it
 _IGNORE_DEFAULT_ROUTE = RuleKeywords(suppress_prefix=0)
 _MAIN_WITHOUT_DEFAULT_ROUTE = RuleKeywords(table=MAIN_TABLE) | _IGNORE_DEFAULT_ROUTE
 _MAX_RULE_PORT = 65534
@@ -102,16 +105,20 @@ def reply_through(
 
     For IPv6, the kernel picks such an address as the source of a new connection even if there is no route. A
     rule for all packets from the address would thus give outbound connections a route too. So the IPv6 rules
-    match only what looks like a reply: TCP that has a source port, which a new outbound connection lacks
-    while it is routed, and UDP from ports below the ephemeral range.
+    match only what looks like a reply:
+
+    - TCP from any port but 0. The kernel routes a new outbound connection before it chooses a source port.
+    - UDP from ports below the ephemeral range.
     """
     table = RuleKeywords(table=_REPLY_TABLE + index)
     if gateway.version == 4:
-        hosts: IPv4Network | IPv6Network = HOST_SOURCES
+        hosts: IPv4Network | IPv6Network = HOST_SOURCES  # the addresses from which hosts connect
         lookups = [table]
     else:
         hosts = HOST_SOURCES_6
-        lookups = [_from_ports("tcp", 1, _MAX_RULE_PORT) | table, _from_ports("udp", 1, 32767) | table]
+        tcp_replies = _from_ports("tcp", 1, _MAX_RULE_PORT)
+        udp_replies = _from_ports("udp", 1, _LAST_SERVER_PORT)
+        lookups = [tcp_replies | table, udp_replies | table]
     requests = [reply_route(index, gateway), reply_route(index, gateway, hosts)]
     for source in sources:
         requests.append(_source_rule(source, _SPECIFIC_ROUTES, _MAIN_WITHOUT_DEFAULT_ROUTE))
@@ -154,15 +161,16 @@ def own_group(index: int) -> Request:
 def follow_own_routes(host: Rtnl, inside: Rtnl) -> None:
     """Let replies follow a default route that the container has set, such as to a VPN. Raises OSError.
 
-    Each tulle address gets a rule that tries the whole main table before ``reply_through`` applies. There are
-    two cases:
+    Each tulle address gets a rule that tries the whole main table before ``reply_through`` applies. The
+    details depend on the default route:
 
-    - The engine has set the default route, on another link than the address's. The rule must ignore that
-      route, so that ``reply_through`` still applies. A rule cannot ignore a link, but only a link group. So
-      each tulle link has its ``own_group``, and another driver's link is moved out of group 0, which is where
-      the container's tunnels are.
-    - Otherwise, there is no route to ignore. A second rule then skips ``reply_through`` entirely, so that
-      nothing leaves through the host when a VPN's default route disappears.
+    - The engine, and not the container, has set it, on another link than the address's. The rule must ignore
+      that route, so that ``reply_through`` still applies.
+    - In all other cases, there is no route to ignore. A second rule then skips ``reply_through`` entirely, so
+      that nothing leaves through the host when a VPN's default route disappears.
+
+    A rule cannot ignore the routes of a link, but only of a link group. So each tulle link has its
+    ``own_group``. Another driver's link is moved out of group 0, which also has the container's tunnels.
 
     ``DefaultRoutes`` repeats this whenever the default route changes.
     """
@@ -173,14 +181,14 @@ def follow_own_routes(host: Rtnl, inside: Rtnl) -> None:
         for version in (4, 6) if has_ipv6() else (4,):
             routes = inside.dump(list_routes(MAIN_TABLE, family=FAMILY[version]))
             route = next((route for route in routes if route.is_default), None)
-            default_link, gateway = (route.link, route.gateway) if route else (0, "")
+            default_link, gateway = (route.link, route.gateway) if route else (0, "")  # no link has index 0
             if default_link in tulle_links and gateway:
                 # The engine's gateway is the host, which alone has a permanent neighbour entry.
                 entry = inside.get(find_neighbour(default_link, ip_address(gateway)))
                 is_from_engine = bool(entry and entry.is_permanent)
             else:
                 is_from_engine = _is_other_drivers_route(host, links.get(default_link), gateway)
-                if is_from_engine and not groups[default_link]:
+                if is_from_engine and groups[default_link] == 0:
                     groups[default_link] = _ENGINE_GROUP
                     inside.send([set_link(default_link, group=_ENGINE_GROUP)])
             # If the engine has set the default route, replies of the other links must not follow it.
@@ -198,6 +206,7 @@ def _is_other_drivers_route(host: Rtnl, link: Link | None, gateway: str) -> bool
         return False
     if link.kind != "veth" or not gateway or ip_address(gateway).is_link_local:
         return True
+    # On a bridge network, the engine's gateway is an address of the host. Any other gateway is a container.
     on_host = host.get(find_route(ip_address(gateway)))
     return on_host is not None and on_host.type == _LOCAL
 
@@ -211,20 +220,22 @@ def _only_main_table(source: IPv4Address | IPv6Address, is_wanted: bool) -> Requ
 def _replace_rule(source: IPv4Address | IPv6Address, ignored_group: int | None) -> list[Request]:
     """Replace the rule that tries the main table for this source, so that there is always such a rule.
 
-    The first request adds the new rule, and the second deletes the oldest rule. If there was no previous
-    rule, that deletes the new rule, so a third request adds it again.
+    The kernel has no request that replaces a rule, so this takes three.
     """
-    plain = _source_rule(source, _OWN_DEFAULT_ROUTE, RuleKeywords(table=MAIN_TABLE))
+    any_group = _source_rule(source, _OWN_DEFAULT_ROUTE, RuleKeywords(table=MAIN_TABLE))
     new = _source_rule(
         source, _OWN_DEFAULT_ROUTE, RuleKeywords(table=MAIN_TABLE, suppress_group=ignored_group)
     )
-    return [replace(new, flags=CREATE), Request(DELRULE, 0, plain.fields, plain.attributes), new]
+    add_even_if_present = replace(new, flags=CREATE)
+    delete_oldest = Request(DELRULE, 0, any_group.fields, any_group.attributes)
+    add_if_missing = new  # if there was no previous rule, ``delete_oldest`` has deleted the new one
+    return [add_even_if_present, delete_oldest, add_if_missing]
 
 
 def exempt_replies(version: int, ports: PortRange) -> Request:
     """Let packets from these published ports skip ``follow_own_routes``, so they return through the host."""
-    unmarked = RuleKeywords(mark=0, mask=OUTBOUND)
-    rule = _from_ports(*ports) | unmarked | RuleKeywords(priority=_EXEMPT_PORTS, goto=_SPECIFIC_ROUTES)
+    not_outbound = RuleKeywords(mark=0, mask=OUTBOUND)
+    rule = _from_ports(*ports) | not_outbound | RuleKeywords(priority=_EXEMPT_PORTS, goto=_SPECIFIC_ROUTES)
     return rule_request(NEWRULE, FAMILY[version], GO_TO, _NO_IPV6 | _EXISTS, **rule)
 
 
