@@ -8,6 +8,9 @@
 
 The daemon calls the ``set_*`` methods. A change of rules replaces the whole main table, and a change of
 addresses only updates its sets. The reconciler calls ``differences`` to repair what other processes change.
+
+``Wanted`` has everything that the main table's rules depend on. The setters fill in a part of it, and
+``_load`` reads the rest from the host, such as its bridges and subnets (``HostLayout``).
 """
 
 import asyncio
@@ -45,11 +48,11 @@ class Firewall:
         self.diagnosis = Diagnosis(self._main, self._accept_rules, self.tables)
         self._lock = asyncio.Lock()
         self._others: Callable[[], OtherHosts] = OtherHosts  # see ``follow_other_hosts``
-        self._is_outdated = False  # the kernel has refused the last change of the table
+        self._is_outdated = False  # the last ``_load`` or write has failed, so the table lacks a change
         self._last_clean: Obstacles | None = None
-        """The value of ``foreign.obstacles`` at the last comparison that found no differences. That object is
-        replaced whenever any table changes, so while it is the same, the comparison can be skipped. None
-        forces a comparison.
+        """The value of ``foreign.obstacles`` at the last comparison that found no differences. It serves as a
+        version number: reading the tables replaces that object whenever any table has changed. While it is
+        the same object, the comparison can be skipped. None forces a comparison.
         """
 
     async def start(self, exposed: Sequence[Exposed] = ()) -> None:
@@ -69,6 +72,7 @@ class Firewall:
                 has_clients=await asyncio.to_thread(tables.CLIENTS.exists),
             )
             await self._load()
+        # The check of the other firewalls needs named counters, which not every kernel has.
         if can_count and self.config.gateway is not None and not self.config.has_pods:
             self.diagnosis.check.start(self.config.gateway)
         self._layout.watch()
@@ -153,10 +157,11 @@ class Firewall:
         """Rewrite port 53 of these addresses: see ``resolver_port``."""
         async with self._lock:
             self._want(resolver_ports=ports)
-            is_outdated, self._is_outdated = self._is_outdated, True  # stays True if the write fails
+            was_outdated = self._is_outdated
+            self._is_outdated = True  # it stays True if the write fails
             with _as_user_error():
                 await self._main.write()
-            self._is_outdated = is_outdated
+            self._is_outdated = was_outdated  # this write is only a part of a ``_load`` that may be due
 
     def _want(self, **changes: Any) -> None:
         self._main.wanted = replace(self._main.wanted, **changes)
@@ -242,6 +247,7 @@ class Firewall:
         return [*found, *await self.diagnosis.update()]
 
     async def _compare_if_changed(self, complete: bool) -> list[Difference]:
+        """``_compare``, unless nothing can have changed. This first applies changes of the surroundings."""
         if self._is_outdated:
             return [self._needs_reload("lacked a change", expected=True)]
         wanted, layout = self._main.wanted, self._layout
@@ -249,8 +255,8 @@ class Firewall:
         hosts_changed = wanted.forwards and self._others() != wanted.others
         if hosts_changed or await layout.machine_bridges(wanted.uplinks) != wanted.machine_bridges:
             await self._load()
-        elif self._last_clean and not (complete or layout.routes_changed or legacy_iptables.in_use()):
-            return []  # nftables has sent no notification; legacy iptables never sends one
+        elif self._last_clean and not self._must_reread(complete):
+            return []
         with _as_user_error():
             await self._accept_rules.read()
             if self.foreign.obstacles is self._last_clean and not layout.routes_changed:
@@ -258,6 +264,13 @@ class Firewall:
             found = await self._compare()
             self._last_clean = self.foreign.obstacles if self.foreign.is_current and not found else None
             return found
+
+    def _must_reread(self, complete: bool) -> bool:
+        """Whether the tables may have changed since the last comparison.
+
+        A notification from nftables causes a ``complete`` comparison. Legacy iptables never sends one.
+        """
+        return complete or self._layout.routes_changed or legacy_iptables.in_use()
 
     async def _compare(self) -> list[Difference]:
         """What is wrong with tulle's table, its accept rules in foreign chains, and firewalld's settings."""

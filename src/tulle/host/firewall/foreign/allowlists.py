@@ -42,18 +42,15 @@ _UNLISTED_DESTINATIONS = {4: (UNLISTED[4], "10.255.255.254"), 6: (UNLISTED[6], "
 """Sample destinations that an allowlist is unlikely to have, by IP version. The second of each pair is
 private, to detect lists that allow everything but private addresses.
 """
-_UNLISTED_PORT = 9
+_UNLISTED_PORT = 9  # a sample port that an allowlist is unlikely to have
 _DOCKER_BRIDGE, _PODMAN_BRIDGE = "docker0", "podman0"
 _DOCKER_CONTAINER = {4: "172.17.0.2", 6: "fd00::2"}  # the source of sample packets from docker0
 _ENGINE_SUBNETS = tuple(map(ip_network, ("172.17.0.0/16", "10.88.0.0/16", "fd00::/8")))
 """The defaults of Docker and Podman, whose bridges may not exist yet, and the private IPv6 addresses."""
 _MAX_PORTS = 4
 """A rule for a longer range of ports is not taken for an allowlist of the mesh port."""
-_TARGET = {Field.DESTINATION, Field.PORT}
-"""The fields by which a rule limits what containers may reach."""
-_DIRECTION = {Field.SOURCE, Field.INCOMING, Field.OUTGOING}
-"""The fields that show whether a rule is for inbound or outbound connections."""
-_MAX_HOSTS, _MAX_SHOWN = 32, 3  # how many other hosts are checked, and how many problems are listed
+_MAX_HOSTS = 32  # how many other hosts are checked against the mesh port's allowlist
+_MAX_SHOWN = 3  # how many of the missing hosts are listed
 
 
 class _Deny(NamedTuple):
@@ -89,7 +86,7 @@ class _Deny(NamedTuple):
 
     def admission(self, source: str, port: int, protocol: str) -> str:
         """The command that accepts a port for a source, in the tool that manages this firewall."""
-        version = "6" if ":" in source else "4"
+        version, nft_family = (6, "ip6") if ":" in source else (4, "ip")
         if self.is_ufw:
             return f"ufw allow from {source} to any port {port}"
         if self.table.name == "firewalld":
@@ -98,7 +95,7 @@ class _Deny(NamedTuple):
             return f"firewall-cmd {option} && firewall-cmd --permanent {option}"
         return self.insertion(
             f"-s {source} -p {protocol} --dport {port} -j ACCEPT",
-            f"ip{version.strip('4')} saddr {source} {protocol} dport {port} accept",
+            f"{nft_family} saddr {source} {protocol} dport {port} accept",
         )
 
 
@@ -121,18 +118,19 @@ class Allowlists:
         if self._uplinks[6] == ANY_UPLINK:  # no IPv6 route yet
             self._uplinks[6] = self._uplink
         self.mesh_port = next(self._lists_of_sources(), "")
-        # The default denies that follow an egress list. Those for IPv6 are added below.
-        self._egress = [] if config.has_pods else self._lists_of_destinations(4)
-        # iptables has a table for each IP version, and a list for IPv4 must not leave IPv6 open.
-        self.egress = frozenset(
+        ipv4_denies = [] if config.has_pods else self._lists_of_destinations(4)
+        # iptables has a table for each IP version, and a list for IPv4 must not leave IPv6 open. So a list
+        # for IPv4 also applies to the chain with the same name in the IPv6 table.
+        ipv4_chains = frozenset(
             table.chain_name(deny.base.name)
-            for deny in self._egress
+            for deny in ipv4_denies
             for table in tables
             if table is deny.table or (deny.table.family == "ip" and _is_ipv6_twin(table, deny.table))
         )
-        for_ipv6 = [] if config.has_pods else self._lists_of_destinations(6)
-        self._egress += [deny for deny in for_ipv6 if str(deny) not in self.egress]
-        self.egress |= set(map(str, for_ipv6))
+        ipv6_denies = [] if config.has_pods else self._lists_of_destinations(6)
+        self.egress = ipv4_chains | {str(deny) for deny in ipv6_denies}
+        self._egress_denies = ipv4_denies + [deny for deny in ipv6_denies if str(deny) not in ipv4_chains]
+        """The default denies that follow an egress allowlist; one for each list."""
 
     def admission(self, source: str) -> str:
         """The shell command that adds a source to the mesh port's allowlist; "" if none is needed.
@@ -156,7 +154,7 @@ class Allowlists:
         """What the lists lack. ``hosts``: the addresses of other hosts."""
         addresses = dict.fromkeys(host.partition("%")[0] for host in hosts[:_MAX_HOSTS])
         missing = {address: command for address in addresses if (command := self.admission(address))}
-        denies = [deny for deny in self._egress if deny.has_our_rules and self._networks]
+        denies = [deny for deny in self._egress_denies if deny.has_our_rules and self._networks]
         return [*self._unlisted_hosts(missing), *self._unlisted_bridge(denies)]
 
     # The mesh port
@@ -177,7 +175,8 @@ class Allowlists:
                     if rule.matches(packet) is False:
                         continue
                     has_port = had_port or _lists_port(rule, port)
-                    has_sources = had_sources or rule.matches(unlisted) is False
+                    excludes_unlisted = rule.matches(unlisted) is False
+                    has_sources = had_sources or excludes_unlisted
                     if rule.verdict is Verdict.ACCEPT and has_port and has_sources:
                         yield table.chain_name(chain)
                     elif rule.target and (rule.target, has_port, has_sources) not in paths:
@@ -231,9 +230,15 @@ class Allowlists:
             if rule.matches(outwards) is not False
             and not any(self._excludes_egress(condition, version) for condition in rule.conditions)
         ]
-        is_open = any(_fields(rule) & _DIRECTION and not _fields(rule) & _TARGET for rule in rules)
-        selective = [rule for rule in rules if _fields(rule) & _TARGET]
-        if version == 4 and selective and not is_open and interfaces.index_of(_DOCKER_BRIDGE) is not None:
+        selective = [rule for rule in rules if _has_target(rule)]
+        accepts_all_egress = any(_has_direction(rule) and not _has_target(rule) for rule in rules)
+        all_are_entries = (
+            version == 4
+            and selective
+            and not accepts_all_egress
+            and interfaces.index_of(_DOCKER_BRIDGE) is not None
+        )
+        if all_are_entries:
             return selective
         return [rule for rule in selective if self._is_outbound(rule, version)]
 
@@ -242,13 +247,19 @@ class Allowlists:
 
         A rule for a LAN behind this host has neither.
         """
-        outside = self._uplinks[version], ANY_UPLINK
-        return bool(_fields(rule) & _DIRECTION) or any(
-            not (subnets := _subnets(condition))
-            or any(route_to(subnet[subnet.num_addresses // 2])[0] in outside for subnet in subnets)
-            for condition in rule.conditions
-            if condition.field is Field.DESTINATION
-        )
+        if _has_direction(rule):
+            return True
+        destinations = (condition for condition in rule.conditions if condition.field is Field.DESTINATION)
+        return any(self._may_be_behind_uplink(condition, version) for condition in destinations)
+
+    def _may_be_behind_uplink(self, destination: Condition, version: int) -> bool:
+        """Whether the host reaches one of these subnets through its uplink. True if they are not known."""
+        subnets = _subnets(destination)
+        if not subnets:
+            return True
+        middles = (subnet[subnet.num_addresses // 2] for subnet in subnets)  # one sample address of each
+        links = (route_to(address)[0] for address in middles)
+        return any(link in (self._uplinks[version], ANY_UPLINK) for link in links)
 
     def _excludes_egress(self, condition: Condition, version: int) -> bool:
         """Whether a condition shows that its rule is not about containers' egress over this IP version.
@@ -260,12 +271,16 @@ class Allowlists:
             names = (name for name in self._local if isinstance(name, str))
             from_bridges = (condition.matches({Field.INCOMING: name}) is not False for name in names)
             return bool(condition.matches({Field.INCOMING: self._uplink})) or not any(from_bridges)
-        if condition.field not in (Field.SOURCE, Field.DESTINATION) or not (subnets := _subnets(condition)):
+        if condition.field not in (Field.SOURCE, Field.DESTINATION):
             return False
-        subnets = [subnet for subnet in subnets if subnet.version == version]
+        of_any_version = _subnets(condition)
+        if not of_any_version:
+            return False
+        subnets = [subnet for subnet in of_any_version if subnet.version == version]
         local = [subnet for subnet in self._local if not isinstance(subnet, str)]
-        if condition.field is Field.SOURCE:
+        if condition.field is Field.SOURCE:  # excluded if no source can be a container or VM of this host
             return not any(subnet.overlaps(own) for subnet in subnets for own in (*local, *_ENGINE_SUBNETS))
+        # A destination is excluded if all its subnets are inside local bridges' subnets.
         return all(any(subnet[0] in own and subnet[-1] in own for own in local) for subnet in subnets)
 
     @cached_property
@@ -327,8 +342,15 @@ def _is_ipv6_twin(table: ForeignTable, of: ForeignTable) -> bool:
     return (type(table), table.family, table.name) == (type(of), "ip6", of.name)
 
 
-def _fields(rule: ForeignRule) -> set[Field]:
-    return {condition.field for condition in rule.conditions}
+def _has_target(rule: ForeignRule) -> bool:
+    """Whether a rule limits what containers may reach."""
+    return any(condition.field in (Field.DESTINATION, Field.PORT) for condition in rule.conditions)
+
+
+def _has_direction(rule: ForeignRule) -> bool:
+    """Whether a rule shows if it is for inbound or outbound connections."""
+    fields = Field.SOURCE, Field.INCOMING, Field.OUTGOING
+    return any(condition.field in fields for condition in rule.conditions)
 
 
 def _lists_port(rule: ForeignRule, port: int) -> bool:

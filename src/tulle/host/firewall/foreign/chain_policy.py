@@ -102,19 +102,21 @@ def needs_accepts(table: ForeignTable, base: BaseChain) -> bool:
 
 def plans(table: ForeignTable, accepted: AcceptedTraffic | None) -> list[ChainPlan]:
     """A plan for each chain that has or needs tulle's rules. Without ``accepted``, the plans remove them."""
-    # ``table.rules`` omits tulle's rules, so these are the chains that have some now.
-    hooks = {chain: "" for chain, rules in table.chains.items() if len(rules) > len(table.rules(chain))}
+    # ``table.chains`` has all rules, and ``table.rules`` omits tulle's.
+    with_our_rules = (chain for chain, rules in table.chains.items() if len(rules) > len(table.rules(chain)))
+    hooks = dict.fromkeys(with_our_rules, "")  # the chains to plan, each with its ``ChainPlan.hook``
     wanted: dict[Place, list[ForeignRule]] = {}
-    for base in table.base_chains:
-        for place, rule in _accepts(table, base, accepted) if accepted is not None else ():
-            hooks[place.chain] = base.hook
-            wanted.setdefault(place, []).append(rule)
+    if accepted is not None:
+        for base in table.base_chains:
+            for place, rule in _accepts(table, base, accepted):
+                hooks[place.chain] = base.hook
+                wanted.setdefault(place, []).append(rule)
     found = []
     for chain, hook in hooks.items():
         rules = list(table.rules(chain))
         # Insert from the end, so that the earlier positions stay valid.
         for place in sorted((place for place in wanted if place.chain == chain), reverse=True):
-            rules[place.position : place.position] = dict.fromkeys(wanted[place])
+            rules[place.position : place.position] = dict.fromkeys(wanted[place])  # without duplicates
         found.append(ChainPlan(table, chain, hook, rules))
     return found
 
@@ -145,7 +147,9 @@ def _accepts(
         position = next((index for index, target in targets if target in _DOCKER_PORT_CHAINS), first.position)
         yield from ((Place(base.name, position), rule) for rule in accepted.after_docker_user())
     for deny in default_deny.find(table, base):
-        place = _before_logging(table, _before_appended(table, deny.place, base.hook, accepted.bridge))
+        # Move the place back, so that the firewall does not log accepted packets as blocked.
+        place = _before_appended(table, deny.place, base.hook, accepted.bridge)
+        place = _before_logging(table, place)
         rules = accepted.external(base.hook, table.family, table.chain_name(base.name))
         if accepted.published in rules and not _is_on_main_path(table, base, deny.place):
             rules.remove(accepted.published)  # this deny is meant to restrict published ports
@@ -177,19 +181,21 @@ def _within(scope: Sequence[Condition], rule: ForeignRule, family: str) -> Forei
 
 
 def _before_appended(table: ForeignTable, deny: Place, hook: str, bridge: str) -> Place:
-    """The place for an accept rule if other software has appended rules between ufw's chains and the
-    ``deny``.
+    """Move a place back over the rules that other software has appended after ufw's chains.
 
-    ufw logs a packet as blocked before those rules see it. So the place moves back over them, to just after
-    ufw's chains, and ``_before_logging`` then moves it before these. It stays at ``deny`` if there are no ufw
+        ufw's rules; [2] ufw's chains that log; [1] appended rules; the ``deny``
+
+    An accept rule at the ``deny`` would come after ufw has logged the packet as blocked. This function
+    returns [1], and ``_before_logging`` then moves on to [2]. The place stays at ``deny`` if there are no ufw
     chains, or if an appended rule may drop tulle's packets.
     """
     packets: list[Packet] = (
         [{Field.INCOMING: bridge}, {Field.OUTGOING: bridge}] if hook == "forward" else [{}]
     )
-    for position, rule in reversed(list(enumerate(table.rules(deny.chain)[: deny.position], 1))):
+    earlier = list(enumerate(table.rules(deny.chain)[: deny.position]))
+    for position, rule in reversed(earlier):
         if rule.target.startswith(_UFW_DEFAULT_CHAINS):
-            return Place(deny.chain, position)
+            return Place(deny.chain, position + 1)
         if not _only_accepts(table, rule, packets):
             break
     return deny
@@ -235,7 +241,7 @@ def _single_valued_scopes(scope: Sequence[Condition]) -> Iterator[tuple[Conditio
     ``iif {a, b}`` becomes two rules, and ``iif != {a, b}`` one rule with two conditions. The scope must be
     kept exactly: a wider accept rule would override the explicit rules that follow the deny.
     """
-    choices: list[list[Condition]] = []
+    choices: list[list[Condition]] = []  # each resulting rule takes one condition from each of these lists
     for condition in dict.fromkeys(scope):
         singles = [condition._replace(values=(value,)) for value in condition.values]
         if condition.field is Field.PROTOCOL:

@@ -59,7 +59,8 @@ _DYNSET_STATEMENTS = frozenset({7, 10})  # nested expressions, such as a rate li
 _FIB_RESULT, _FIB_FLAGS = 2, 3
 _FIB_INTERFACE = 1
 _FIB_DESTINATION, _FIB_MARK, _FIB_SOURCE_AND_INCOMING = 2, 4, 1 | 8
-_NETWORK, _TRANSPORT = 1, 2
+_NETWORK, _TRANSPORT = 1, 2  # the values of ``_PAYLOAD_HEADER``
+
 _ANONYMOUS = "__"  # begins the name of a set that is written inside a rule
 _LOADS = "meta", "ct", "payload", "fib"
 _LIMITS = "limit", "connlimit", "dynset"  # a dynset without a limit is an action
@@ -100,12 +101,12 @@ _KEYS = {
     ("ct", 0): _Loaded(Field.STATE),
     ("ct", 12): _Loaded(Field.TRACKED_PORT, 2),
 }
+# The fields that ``payload`` loads, by their offset in the IP header, and in the TCP or UDP header.
 _NETWORK_FIELDS = {
     "ipv4": {9: _Loaded(Field.PROTOCOL, 1), 12: _Loaded(Field.SOURCE, 4), 16: _Loaded(Field.DESTINATION, 4)},
     "ipv6": {6: _Loaded(Field.PROTOCOL, 1), 8: _Loaded(Field.SOURCE, 16), 24: _Loaded(Field.DESTINATION, 16)},
 }
 _TRANSPORT_FIELDS = {2: _Loaded(Field.PORT, 2), 13: _Loaded(Field.TCP_FLAGS, 1)}
-"""Header fields, by their offset."""
 _IS_IPV6 = Condition(Field.FAMILY, ("ipv6",))
 
 
@@ -143,7 +144,8 @@ class Decoder(NamedTuple):
                 loaded = _load(kind, attrs, is_ipv6) if begins_test else _OTHER
             elif kind == "bitwise":
                 mask, xor = (value_of(attrs.get(key, b"")) for key in (_BITWISE_MASK, _BITWISE_XOR))
-                loaded = loaded._replace(mask=mask) if mask and not any(xor) else _OTHER
+                is_plain_and = mask and not any(xor)
+                loaded = loaded._replace(mask=mask) if is_plain_and else _OTHER
             elif kind == "lookup" and number_of(attrs.get(_LOOKUP_RESULT, b"")) == _VERDICT_REGISTER:
                 # A verdict map ends the rule.
                 entries = _entries(loaded, self._members(attrs))
@@ -158,9 +160,7 @@ class Decoder(NamedTuple):
                 conditions += xt_matches.conditions(name, revision, attrs[XT_INFO])
             else:
                 loaded = _OTHER
-                # A rate limit selects no client or service, unless it matches the excess (`limit rate over`).
-                is_limit = kind == "limit" and number_of(attrs[_LIMIT_FLAGS]) != _LIMIT_OVER
-                conditions.append(UNSELECTIVE if is_limit else RATE_LIMIT if kind in _LIMITS else UNKNOWN)
+                conditions.append(_limit_or_unknown(kind, attrs))
             begins_test = kind not in (*_LOADS, "bitwise")
         return [build(tuple(conditions), *rule.verdict())]
 
@@ -182,7 +182,7 @@ class Decoder(NamedTuple):
         return Condition(loaded.field, values, negated)
 
     def _has_member(self, name: str, size: int, number: int) -> bool:
-        if number >> 8 * size:  # an IPv6 address, and a set of IPv4 addresses
+        if number >> (8 * size):  # an IPv6 address, and a set of IPv4 addresses
             return False
         with NftSocket() as kernel:
             return kernel.has_member(self.family, self.table, name, number.to_bytes(size))
@@ -195,13 +195,22 @@ def _is_action(kind: str, attrs: Attributes) -> bool:
     return kind in _ACTIONS or (kind == "dynset" and _DYNSET_STATEMENTS.isdisjoint(attrs))
 
 
+def _limit_or_unknown(kind: str, attrs: Attributes) -> Condition:
+    """The condition for an expression that tests no field."""
+    # A rate limit selects no client or service, unless it matches the excess (`limit rate over`).
+    if kind == "limit" and number_of(attrs[_LIMIT_FLAGS]) != _LIMIT_OVER:
+        return UNSELECTIVE
+    return RATE_LIMIT if kind in _LIMITS else UNKNOWN
+
+
 def _load(kind: str, attrs: Attributes, is_ipv6: bool) -> _Loaded:
     """The field that a ``meta``, ``ct``, ``payload`` or ``fib`` expression loads."""
     if _LOAD_REGISTER not in attrs:
         return _OTHER
     if kind == "fib":
         flags, result = number_of(attrs[_FIB_FLAGS]), number_of(attrs[_FIB_RESULT])
-        if (flags & _FIB_SOURCE_AND_INCOMING, result) == (_FIB_SOURCE_AND_INCOMING, _FIB_INTERFACE):
+        looks_up_sender = (flags & _FIB_SOURCE_AND_INCOMING) == _FIB_SOURCE_AND_INCOMING
+        if looks_up_sender and result == _FIB_INTERFACE:  # `fib saddr . iif oif`
             return _Loaded(Field.REVERSE_PATH_BY_MARK if flags & _FIB_MARK else Field.REVERSE_PATH)
         return _Loaded(Field.UNSELECTIVE) if flags == _FIB_DESTINATION else _OTHER
     if kind != "payload":
@@ -231,23 +240,23 @@ def _comparison(loaded: _Loaded, attrs: Attributes) -> Condition:
 def _equality(loaded: _Loaded, operand: bytes, negated: bool = False) -> Condition:
     """The condition ``field & mask == operand``. Addresses and ports are big-endian, other numbers native."""
     field, mask = loaded.field, loaded.mask or b"\xff" * len(operand)
-    number, bits = (int.from_bytes(part, sys.byteorder) for part in (operand, mask))
+    number, mask_bits = (int.from_bytes(part, sys.byteorder) for part in (operand, mask))
     value: Value
     if field is Field.UNSELECTIVE:
         return UNSELECTIVE
     if field in REVERSE_PATHS:  # ``fib`` loads the interface of the route back to the sender; 0 without one
         return reverse_path(is_valid=bool(number) != negated, uses_mark=field is Field.REVERSE_PATH_BY_MARK)
     if field is Field.TCP_FLAGS:
-        matches_syn = (xt_matches.SYN & bits) == number  # a packet with only SYN set passes the comparison
+        matches_syn = (xt_matches.SYN & mask_bits) == number  # a packet with only SYN set passes
         return xt_matches.tcp_flags(matches_syn, negated)
     if field is Field.STATE:
-        states = (state for bit, state in _STATES.items() if (bit & bits == number) != negated)
+        states = (state for bit, state in _STATES.items() if ((bit & mask_bits) == number) != negated)
         return Condition(field, tuple(states))
     if field is Field.MARK:
-        value = Mark(number, bits)
+        value = Mark(number, mask_bits)
     elif field in _NUMERIC:  # a prefix, given by a mask or by an operand that is shorter than the field
         first, netmask = (int.from_bytes(part.ljust(loaded.size, b"\0")) for part in (operand, mask))
-        count = (1 << 8 * loaded.size) - netmask
+        count = (1 << (8 * loaded.size)) - netmask  # 256 for the netmask 255.255.255.0
         if count.bit_count() != 1:  # the mask is not a prefix
             return UNKNOWN
         value = range(first, first + count)
@@ -255,9 +264,9 @@ def _equality(loaded: _Loaded, operand: bytes, negated: bool = False) -> Conditi
         return UNKNOWN
     elif field in _NAMES:
         value = _NAMES[field].get(number, str(number))
-    elif loaded.size == _INDEX_SIZE:
+    elif loaded.size == _INDEX_SIZE:  # an interface, by its index
         value = interfaces.name_of(number) or str(number)
-    else:
+    else:  # an interface, by its name
         value = text_of(operand) + ("" if b"\0" in operand else "*")  # a complete name ends with a zero
     return Condition(field, (value,), negated)
 
@@ -270,13 +279,15 @@ def _entries(loaded: _Loaded, members: Sequence[bytes]) -> Iterator[tuple[tuple[
     """
     flags = {member: number_of(part_of(member, _ELEMENT_FLAGS)) for member in members}
     keyed = (member for member in members if flags[member] != _CATCH_ALL)
+    # Each bound is (key, is_start, member). If one interval ends where the next starts, the end sorts first.
     bounds = sorted((key_of(member), flags[member] != _INTERVAL_END, member) for member in keyed)
     has_intervals = not all(is_start for _, is_start, _ in bounds)
     for index, (key, is_start, member) in enumerate(bounds):
         if not is_start:
             continue
         condition = _equality(loaded, key)
-        end = int.from_bytes(bounds[index + 1][0]) if index + 1 < len(bounds) else 1 << 8 * len(key)
+        is_last = index + 1 == len(bounds)  # the last interval may be open, and end with the highest value
+        end = 1 << (8 * len(key)) if is_last else int.from_bytes(bounds[index + 1][0])
         if has_intervals and loaded.field in _NUMERIC:
             condition = Condition(loaded.field, (range(int.from_bytes(key), end),))
         elif has_intervals and end > int.from_bytes(key) + 1:  # names such as "eth*"

@@ -46,7 +46,7 @@ ALL_ADDRESSES = {4: range(1 << 32), 6: range(1 << 128)}
 ANY_INTERFACE = "*"
 _MAX_NAMED_PORTS = 32_767
 """A rule for a longer range, such as 1024 to 65535, is a default and names no port."""
-_UNSELECTIVE = Field.UNSELECTIVE, Field.RATE
+_UNSELECTIVE = Field.UNSELECTIVE, Field.RATE  # conditions that select neither clients nor services
 _UFW_DEFAULT = "ufw-skip-to-policy-", "ufw6-skip-to-policy-"
 """These chains are ufw's default deny without logging. Its after.rules send some noisy ports there, such as
 445. Such a rule does not count as naming the port.
@@ -141,21 +141,25 @@ class _Sources:
         self._segments = _segments(ALL_ADDRESSES[version], _spans(rules, Field.SOURCE, version))
         self._starts = [segment.start for segment in self._segments]
         self.all = (1 << len(self._segments)) - 1
-        self.unlisted = 1 << bisect_right(self._starts, int(ip_address(UNLISTED[version]))) - 1
+        unlisted_segment = bisect_right(self._starts, int(ip_address(UNLISTED[version]))) - 1
+        self.unlisted = 1 << unlisted_segment
 
     def selected(self, condition: Condition) -> int:
         """The set of the sources that meet a condition. A named set counts as empty."""
         mask = 0
         for span in _of_version(condition, self._version):
-            mask |= (1 << bisect_left(self._starts, span.stop)) - (1 << bisect_left(self._starts, span.start))
-        return self.all & ~mask if condition.negated else mask
+            first, end = bisect_left(self._starts, span.start), bisect_left(self._starts, span.stop)
+            mask |= (1 << end) - (1 << first)  # the bits from ``first`` to ``end - 1``
+        return (self.all & ~mask) if condition.negated else mask
 
     def spans(self, mask: int) -> tuple[range, ...]:
         """The address ranges of a set of sources, with adjacent segments joined."""
         joined: list[range] = []
-        for segment in (each for bit, each in enumerate(self._segments) if mask >> bit & 1):
-            is_adjacent = joined and joined[-1].stop == segment.start
-            joined.append(range(joined.pop().start, segment.stop) if is_adjacent else segment)
+        for segment in (each for bit, each in enumerate(self._segments) if mask & (1 << bit)):
+            if joined and joined[-1].stop == segment.start:
+                joined[-1] = range(joined[-1].start, segment.stop)
+            else:
+                joined.append(segment)
         return tuple(joined)
 
 
@@ -193,36 +197,43 @@ class _InputChain:
             for rule in self._rules.get(chain, ()):
                 has_port = is_named or _names_port(rule, packet)
                 matched, is_certain = _match(rule, packet, sources, has_port)
-                if not (matched := matched & pending):
+                matched &= pending
+                if not matched:
                     continue
-                result = _Outcome(
-                    matched if rule.verdict is Verdict.ACCEPT else 0,
-                    matched if rule.verdict is Verdict.RETURN else 0,
-                    matched if rule.verdict is Verdict.DROP and has_port else 0,
-                )
                 if rule.target:
                     result = walk(rule.target, matched, has_port)
-                if _looks_up_destination(rule):  # the set may lack this address, so only its drops apply
-                    matched &= ~(result.accepted | result.returned)
-                    result = _Outcome(0, 0, result.denied)
-                if not is_certain:  # the rule may not match, so ignore its drops, but keep its accepts
-                    matched, result = result.accepted | result.returned, result._replace(denied=0)
-                accepted, denied = accepted | result.accepted, denied | result.denied
-                pending &= ~matched
-                if rule.verdict is Verdict.JUMP:
-                    pending |= result.returned
                 else:
+                    result = _Outcome(
+                        accepted=matched if rule.verdict is Verdict.ACCEPT else 0,
+                        returned=matched if rule.verdict is Verdict.RETURN else 0,
+                        denied=matched if rule.verdict is Verdict.DROP and has_port else 0,
+                    )
+                handled = matched  # the sources that do not simply continue with the next rule
+                if _looks_up_destination(rule):  # the set may lack this address, so only its drops apply
+                    handled &= ~(result.accepted | result.returned)
+                    result = _Outcome(accepted=0, returned=0, denied=result.denied)
+                if not is_certain:  # the rule may not match, so ignore its drops, but keep its accepts
+                    handled = result.accepted | result.returned
+                    result = result._replace(denied=0)
+                accepted |= result.accepted
+                denied |= result.denied
+                pending &= ~handled
+                if rule.verdict is Verdict.JUMP:  # what the called chain returns continues in this chain
+                    pending |= result.returned
+                else:  # a return or a goto
                     returned |= result.returned
             return _Outcome(accepted, returned | pending, denied)
 
         accepted, returned, denied = walk(self._base.name, sources.all, is_named=False)
-        return _Outcome(accepted if self._base.has_drop_policy else accepted | returned, 0, denied)
+        if not self._base.has_drop_policy:
+            accepted |= returned
+        return _Outcome(accepted, returned=0, denied=denied)
 
     def admits_unknown(self, packet: Packet) -> bool:
         """Whether the chain may accept this packet by a condition that a ``Restriction`` cannot express."""
         return any(
             condition.lookup is not None or condition.field not in (Field.SOURCE, Field.INCOMING)
-            for clients in self.lists(packet)
+            for clients in self.allowlists(packet)
             for condition in clients
         ) or any(
             _looks_up_destination(rule) and rule.verdict is not Verdict.DROP
@@ -230,10 +241,11 @@ class _InputChain:
             if rule.matches(packet) is not False
         )
 
-    def lists(self, port: Packet) -> Iterator[list[Condition]]:
+    def allowlists(self, port: Packet) -> Iterator[list[Condition]]:
         """Find the port's allowlists: the rules that name it, and let only some clients pass.
 
-        For each such rule, yield the conditions that select these clients.
+        ``port`` is a sample packet to the port, without a source or an interface. For each such rule, yield
+        the conditions that select its clients.
         """
         # The chains to visit, whether a jump there has named the port, and the jumps' conditions for clients.
         paths: list[tuple[str, bool, list[Condition]]] = [(self._base.name, False, [])]
@@ -288,20 +300,22 @@ def _restriction(chains: Sequence[_InputChain], ports: PortRange, version: int) 
         Field.TCP_FLAGS: "syn",
     }
     packet = {**port, Field.FAMILY: f"ipv{version}"}
-    # iptables has a table for each IP version, and a list for IPv4 must not leave IPv6 open.
-    with_list = {chain.table.name for chain in chains if any(chain.lists(port))}
+    # iptables has equally named tables for IPv4 and IPv6. An allowlist in one must not leave the other open,
+    # so look for allowlists in the chains of both versions, and remember only the tables' names.
+    tables_with_allowlist = {chain.table.name for chain in chains if any(chain.allowlists(port))}
     chains = [chain for chain in chains if chain.table.family in FAMILIES_OF[packet[Field.FAMILY]]]
     rules = [rule for chain in chains for rule in chain.all_rules() if rule.matches(packet) is not False]
     sources, everywhere = _Sources(rules, version), ALL_ADDRESSES[version]
     restricting: dict[_InputChain, None] = {}  # an ordered set, which ``entry_for`` fills
 
     def entry_for(interface: str, destinations: range) -> Admitted:
+        """Who is admitted here: the sources that pass each chain which refuses an unknown client."""
         arriving = {**packet, Field.INCOMING: interface, Field.DESTINATION: destinations}
         admitted = sources.all
         for chain in chains:
             accepted, _, denied = chain.outcome(arriving, sources)
             # If the table has an allowlist for the port, any drop counts. Otherwise it must name the port.
-            refused = ~accepted if chain.table.name in with_list else denied
+            refused = ~accepted if chain.table.name in tables_with_allowlist else denied
             if sources.unlisted & refused:
                 restricting[chain] = None
                 admitted &= accepted
@@ -317,7 +331,7 @@ def _restriction(chains: Sequence[_InputChain], ports: PortRange, version: int) 
         entries += (entry for entry in by_destination if entry.sources != usual.sources)
         # Skip this interface if a wider pattern already gives it the same destinations and sources.
         wider = [entry for entry in found if fnmatchcase(interface, entry.interface)]
-        if [entry[1:] for entry in entries] != [entry[1:] for entry in wider]:
+        if _without_interface(entries) != _without_interface(wider):
             found += entries
     if not restricting:
         return None
@@ -326,8 +340,15 @@ def _restriction(chains: Sequence[_InputChain], ports: PortRange, version: int) 
     return Restriction(ports, version, tuple(reversed(found)), names, is_incomplete)
 
 
+def _without_interface(entries: Iterable[Admitted]) -> list[tuple[range, tuple[range, ...]]]:
+    return [(entry.destinations, entry.sources) for entry in entries]
+
+
 def _named_ports(rule: ForeignRule) -> Iterator[range]:
-    for condition in () if rule.target.startswith(_UFW_DEFAULT) else rule.conditions:
+    """The ranges of ports that a rule names."""
+    if rule.target.startswith(_UFW_DEFAULT):
+        return
+    for condition in rule.conditions:
         if condition.field in (Field.PORT, Field.TRACKED_PORT) and not condition.negated:
             spans = (span for span in condition.values if isinstance(span, range))
             yield from (span for span in spans if len(span) <= _MAX_NAMED_PORTS)
@@ -360,7 +381,7 @@ def _selects_clients(condition: Condition, port: Packet) -> bool:
         return False
     if condition.field is Field.INCOMING and condition.negated and condition.values == ("lo",):
         return False
-    return condition.matches(port) is None
+    return condition.matches(port) is None  # the result depends on more than the sample packet has
 
 
 def _spans(rules: Iterable[ForeignRule], field: Field, version: int) -> set[range]:
@@ -370,9 +391,14 @@ def _spans(rules: Iterable[ForeignRule], field: Field, version: int) -> set[rang
 
 
 def _of_version(condition: Condition, version: int) -> Iterator[range]:
-    """The condition's address ranges of one IP version. Numbers of up to 32 bits are IPv4 addresses."""
+    """The condition's address ranges of one IP version."""
     spans = (span for span in condition.values if isinstance(span, range))
-    return (span for span in spans if (span.stop <= 1 << 32) == (version == 4))
+    return (span for span in spans if _version_of(span) == version)
+
+
+def _version_of(addresses: range) -> int:
+    """The IP version of a range of addresses. Numbers of up to 32 bits are IPv4 addresses."""
+    return 4 if addresses.stop <= ALL_ADDRESSES[4].stop else 6
 
 
 def _interfaces(rules: Iterable[ForeignRule]) -> list[str]:
