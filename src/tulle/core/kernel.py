@@ -6,6 +6,9 @@ accepts tunnelled frames only from current neighbours and, for ``SENDER_GRACE``,
 
 A ``Plan`` says what the daemon wants. An *adopted* bridge was left by a previous daemon. A neighbour's
 address is on the underlay, or inside WireGuard (``is_inside``), where frames are encrypted.
+
+A *sender* is an address from which the firewall accepts tunnelled frames. ``use_tables`` derives the senders
+from the forwarding tables, and ``_write_senders`` writes them to the kernel in the background.
 """
 
 import asyncio
@@ -79,14 +82,15 @@ class WireguardUse:
     reason: str
     """Why it is not used; "" if it is, or there is no password."""
     has_device: bool
-    """A device exists, will be created, or existed when a previous daemon wrote its nftables tables."""
+    """Whether a WireGuard device exists or will be created, or a previous daemon's firewall rules expect one.
+    If WireGuard then turns out not to be used, its remains are removed."""
 
     def without(self, reason: str) -> WireguardUse:
         """A copy for a host that cannot use WireGuard for this reason."""
         return replace(self, key=None, reason=reason) if self.key is not None else self
 
 
-NO_WIREGUARD = WireguardUse(None, "", False)
+NO_WIREGUARD = WireguardUse(key=None, reason="", has_device=False)
 
 
 class Kernel:
@@ -156,7 +160,7 @@ class Kernel:
         self._senders: dict[str, float] = {}
         """The time until which each address is accepted: infinite for a current neighbour."""
         self._requested_senders: frozenset[str] | None = None
-        """The addresses in ``_senders`` when ``_senders_check`` was last requested."""
+        """The addresses that ``_write_senders`` was last asked to write; None until the first request."""
         self._member_addresses: frozenset[str] | None = None
         """The tunnel addresses that members have inside WireGuard; None if not known yet."""
         self._senders_check = Check("the firewall for peers", self._write_senders)
@@ -193,7 +197,7 @@ class Kernel:
                 await asyncio.to_thread(fair_queue.remove_programs)
             await exposure.start(path.names.vxlan)
             sleeve = Sleeve(plan.port, plan.host, pm_qos=PmQos() if plan.pm_qos else None)
-            undo.pop_all()
+            undo.pop_all()  # success: keep everything
         veths = Veths(plan.veth, path.names.vxlan)
         firewall.diagnosis.follow_ipv6_use(lambda: any(endpoint.ipv6 for endpoint in veths.endpoints))
         kernel = cls(plan, bridge, path, firewall, veths, exposure, sleeve, wireguard, wireguard_use)
@@ -291,7 +295,7 @@ class Kernel:
         hops = [hop for hops in (tables.direct, tables.routes) for hop in hops.values()]
         self._uses_sleeve = any(hop.transport is TransportKind.SLEEVE for hop in hops)
         self._allow_senders(frozenset(hop.remote_ip for hop in hops if hop.transport is TransportKind.VXLAN))
-        change = self.path.apply(tables)  # last: after an error, only this step is retried
+        change = self.path.apply(tables)  # after the senders, because an error retries only this step
         # Forget the MAC addresses behind lost hosts, but not in an encrypted cluster: frames to an unknown
         # MAC address are flooded, so all hosts could read them.
         if change.drop_routes and not self.sleeve.is_encrypted:
@@ -309,10 +313,9 @@ class Kernel:
 
     def _allow_senders(self, addresses: Set[str]) -> None:
         """Accept frames from these addresses, and for a while from the addresses that were allowed before."""
-        leaving_at = asyncio.get_running_loop().time() + SENDER_GRACE
-        self._senders = {
-            address: min(until, leaving_at) for address, until in self._senders.items()
-        } | dict.fromkeys(addresses, math.inf)
+        grace_end = asyncio.get_running_loop().time() + SENDER_GRACE
+        previous = {address: min(until, grace_end) for address, until in self._senders.items()}
+        self._senders = previous | dict.fromkeys(addresses, math.inf)
         self._expire_senders()
 
     def refuse_senders(self, addresses: Set[str]) -> None:
@@ -321,6 +324,7 @@ class Kernel:
         self._expire_senders()
 
     def _expire_senders(self) -> None:
+        """Drop the senders whose time is over, and request a write if the set of senders has changed."""
         now = asyncio.get_running_loop().time()
         self._senders = {address: until for address, until in self._senders.items() if until > now}
         if self._senders.keys() != self._requested_senders:
@@ -344,8 +348,8 @@ class Kernel:
 
     async def differences(self, _complete: bool) -> list[Difference]:
         """See ``reconciler.Part``: missing devices, which need more than one request to be restored."""
-        exists = interfaces.name_of(self.bridge.index) is not None
-        missing = [*([] if exists else [self.bridge.name]), *self.path.missing()]
+        missing = [self.bridge.name] if interfaces.name_of(self.bridge.index) is None else []
+        missing += self.path.missing()
         if not missing:
             return []
         what, wrong = ("the device", "was removed") if len(missing) == 1 else ("the devices", "were removed")
@@ -361,7 +365,8 @@ class Kernel:
         self.sleeve.use_tap(self.path.tap)
         if self._on_frame is not None:
             self.path.tap.on_frame(self._on_frame)
-        self.exposure.restore(bridge)  # even if it is ``adopted``: a failed attempt may have created it
+        # Even if the bridge existed already: a failed call may have created it without the host's addresses.
+        self.exposure.restore(bridge)
         self.bridge = bridge
         await self.rejoin()
 
@@ -393,20 +398,26 @@ class Kernel:
         """The periodic upkeep of the data path: report a missing WireGuard device, expire former senders,
         look for full kernel tables, and fit the veths' GSO size to the transports in use."""
         if self.wireguard is not None:
-            is_there = interfaces.index_of(self.wireguard.name) is not None
-            missing = "" if is_there else await asyncio.to_thread(self.wireguard.missing)  # the reason
-            if missing != self._wireguard_missing:
-                self._wireguard_missing = missing
-                for listener in self.wireguard_listeners:
-                    listener(missing)
-        # During a slow start, there are no forwarding tables yet. The firewall keeps the previous daemon's
-        # senders until there are, unless this host is joining another cluster.
-        if self._requested_senders is not None or self._held_tables is not None:
+            await self._report_missing_device(self.wireguard)
+        # During a slow start, there are no forwarding tables yet, and ``_expire_senders`` would write an
+        # empty set. The previous daemon's senders must stay until then, unless this host changes clusters.
+        knows_senders = self._requested_senders is not None
+        is_joining = self._held_tables is not None
+        if knows_senders or is_joining:
             self._expire_senders()
         refused = self.path.counters()[Counter.DROP_CONNECTIONS_FULL]
         self.full_tables.check(asyncio.get_running_loop().time(), refused)
         await self.veths.set_gso_size(SLEEVE_GSO_SIZE if self._uses_sleeve else MAX_GSO_SIZE)
         self.path.refresh()  # last, because the kernel may reject it
+
+    async def _report_missing_device(self, wireguard: Wireguard) -> None:
+        """Tell the ``wireguard_listeners`` if the device has disappeared or returned."""
+        exists = interfaces.index_of(wireguard.name) is not None
+        reason = "" if exists else await asyncio.to_thread(wireguard.missing)
+        if reason != self._wireguard_missing:
+            self._wireguard_missing = reason
+            for listener in self.wireguard_listeners:
+                listener(reason)
 
     async def _stop_tasks(self) -> None:
         await self.reconciler.stop()
@@ -453,7 +464,8 @@ class Plan:
         """
         if self.keep_cleartext:
             return found
-        is_same_cluster = mark == self.mark or (self.same_cluster and bool(mark))
+        had_mark = bool(mark)  # a daemon without a password, or without trusted subnets, leaves none
+        is_same_cluster = mark == self.mark or (self.same_cluster and had_mark)
 
         def may_stay(address: str) -> bool:
             is_encrypted = self.wireguard.key is not None and is_inside(address)

@@ -59,9 +59,8 @@ class Containers(AttachmentReconciler):
         ref = request.container
         async with self.rollback_on_error(ref.id):
             before = self.attachments.get(ref.id, network)
-            if (
-                before is not None and request.engine.routed
-            ):  # Podman and CNI connect only once; users may repeat
+            connects_only_once = request.engine.routed  # Podman and CNI; a user may repeat a request
+            if before is not None and connects_only_once:
                 shown = request.network or "tulle"
                 raise UserError(f"the container is on the network {shown} already", 409)
             if before is None and network.isolated:
@@ -78,7 +77,9 @@ class Containers(AttachmentReconciler):
 
     def _with_engine_identity(self, request: AttachRequest) -> AttachRequest:
         """If a user attaches a Podman or CNI container, keep its id in that engine: allow rules use it."""
-        for record in self.attachments.of(request.container.id) if request.engine == NAMESPACE else ():
+        if request.engine != NAMESPACE:
+            return request
+        for record in self.attachments.of(request.container.id):
             if record.plugin_attachment:
                 return replace(request, attachment=record.plugin_attachment, names=record.names or None)
         return request
@@ -89,6 +90,7 @@ class Containers(AttachmentReconciler):
         Its exit may not have been noticed, because a process can keep a deleted namespace alive.
         """
         records = self.attachments.of(container.id)
+        # An engine that ``keeps_addresses`` restarts the same container in a new namespace.
         if records and not records[0].kind.keeps_addresses:
             current = await netns_lookup.find_container(container.reference, container.id)
             if any(record.container.namespace != current.namespace for record in records):
@@ -158,7 +160,7 @@ class Containers(AttachmentReconciler):
                 if address == former.ip:
                     self.names.put(container_id, name, [new.ip])
             addresses = tuple(new if address == former else address for address in record.addresses)
-            chosen = tuple(address for address in record.chosen if address != former)
+            chosen = tuple(address for address in record.chosen if address != former)  # those a user chose
             self.attachments.put(structs.replace(record, addresses=addresses, chosen=chosen))
             await self.attachments.saved()
             await self.reconcile(container_id, self.attachments.of(container_id))
@@ -175,8 +177,12 @@ class Containers(AttachmentReconciler):
                 zone = self.networks.zone(self.networks.with_id(record.network))
                 names = tuple(name if stored_name == former else stored_name for stored_name in record.names)
                 suffix = f"{zone}." if zone else f".{self.names.domain}"
-                renamed = {f"{former}{suffix}".lower(): name + suffix}
-                aliases = tuple((renamed.get(alias.lower(), alias), at) for alias, at in record.aliases)
+                # A stopped container keeps its complete DNS names as ``aliases``, each with its address.
+                old_alias, new_alias = (former + suffix).lower(), name + suffix
+                aliases = tuple(
+                    (new_alias if alias.lower() == old_alias else alias, address)
+                    for alias, address in record.aliases
+                )
                 container = replace(record.container, name=name)
                 self.attachments.put(
                     structs.replace(record, names=names, aliases=aliases, container=container)

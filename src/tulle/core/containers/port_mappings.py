@@ -90,7 +90,7 @@ class PortMappings:
             async with self._changing:
                 for version in CONTAINER_PORTS:
                     await self._own_tables.release(_table_of(veth, version))
-                await _move_udp_clients(self._published.pop(veth).ports, ())
+                await _move_udp_clients(self._published.pop(veth).ports, addresses=())
 
     async def _apply(self, veth: str) -> None:
         addresses, ports = self._published[veth]
@@ -150,7 +150,7 @@ def _container_side(ports: Iterable[Published]) -> PortRanges:
 
 
 async def _move_udp_clients(ports: Sequence[Published], addresses: Collection[IPv4Address]) -> None:
-    """Delete the conntrack entries of UDP flows that these ports forward to other addresses than these."""
+    """Delete the conntrack entries of UDP flows at these ports, unless they go to the ``addresses``."""
     backends = {
         Port(protocol, mapping.host_port, mapping.range): [
             Backend(address, mapping.container_port) for address in addresses
@@ -203,9 +203,11 @@ def forwards_of(port: Published, address: IPv4Address, version: int) -> Iterator
     telephony. Other ranges need a rule per port.
     """
     at = ip_address(port.host_ip) if port.host_ip else ANY[version]
-    # ``range`` is the number of consecutive ports.
+    if at.version != version:
+        return
+    # ``port.range`` is the number of consecutive ports.
     per_rule = port.range if port.host_port == port.container_port else 1
-    for protocol in port.protocol.split(",") if at.version == version else ():
+    for protocol in port.protocol.split(","):
         for offset in range(0, port.range, per_rule or 1):
             target = Backend(address, port.container_port + offset)
             yield Forward(Port(protocol, port.host_port + offset, per_rule), frozenset([target]), at)

@@ -120,10 +120,11 @@ class AttachmentReconciler:
         has_unknown_network = any(endpoint.lacks_network for endpoint in self.endpoints.of(container_id))
         # Add what is missing.
         for key, record in wanted.items():
-            endpoint = connected.get(key)
-            if key and endpoint is None and has_unknown_network:
-                continue  # the endpoint whose network is unknown may be on this isolated network
-            if key == repaired or endpoint is None or set(record.addresses) - set(endpoint.addresses):
+            endpoint, is_isolated = connected.get(key), key != ""
+            if is_isolated and endpoint is None and has_unknown_network:
+                continue  # the endpoint whose network is unknown may be on this network
+            is_incomplete = endpoint is None or not set(record.addresses) <= set(endpoint.addresses)
+            if is_incomplete or key == repaired:
                 connected[key] = await self._connect(record, endpoint)
         await self._remove_unwanted(container_id, wanted)
         for key, record in wanted.items():  # last, because ports forward to the first remaining address
@@ -141,7 +142,8 @@ class AttachmentReconciler:
             if not kept:
                 await self.published.absent(endpoint.veth)
             if endpoint.lacks_interface:  # it stays listed until a new veth replaces it, or none is wanted
-                if not kept or self.find(container_id, endpoint.network) is not None:
+                is_replaced = self.find(container_id, endpoint.network) is not None
+                if is_replaced or not kept:
                     self.veths.forget(endpoint.veth)
             elif not kept:
                 await self.veths.remove(endpoint)
@@ -164,8 +166,10 @@ class AttachmentReconciler:
 
     def name_holder(self, endpoint: Endpoint) -> str:
         """The ident under which the names of an endpoint are registered; "" if it can have none now."""
-        if not endpoint.index or not endpoint.container.reference or endpoint.lacks_network:
+        has_veth, runs = bool(endpoint.index), bool(endpoint.container.reference)
+        if not has_veth or not runs or endpoint.lacks_network:
             return ""
+        # An endpoint of Docker's network driver has no container id, so the holder of its address is used.
         return endpoint.container.id or self.addresses.holder(endpoint.addresses[0].ip) or ""
 
     def full_name(self, name: str, endpoint: Endpoint) -> str:
@@ -174,7 +178,7 @@ class AttachmentReconciler:
 
     def domain_of(self, network: Network) -> str:
         """The domain of the names on a network, with its final dot; "" without DNS."""
-        zone = self.networks.zone(network)
+        zone = self.networks.zone(network)  # a suffix that begins with a dot; "" for the shared network
         return f"{zone[1:]}." if zone else self.names.domain
 
     def register_names(
@@ -202,7 +206,7 @@ class AttachmentReconciler:
     def register_aliases(self, record: Attachment) -> None:
         """Give a restarted container its previous DNS names, at the addresses that it still has."""
         for name, address in record.aliases:
-            if address in (address.ip for address in record.addresses):
+            if address in (own.ip for own in record.addresses):
                 self.names.add_derived(record.container.id, name, [address])
 
     @asynccontextmanager
@@ -243,7 +247,8 @@ class AttachmentReconciler:
         await self.reconcile(container_id, records)
         self.attachments.restore(container_id, records)
         if network.isolated and self.attachments.get(container_id, network) is None:
-            held = self.addresses.held_by(container_id)  # includes their stand-ins in the reserve
+            # It has left the network. Also release the addresses in the reserve that it held for it.
+            held = self.addresses.held_by(container_id)
             leaving = [*leaving, *self.networks.addresses.held_for(network, held)]
         self.release_addresses(container_id, leaving)
         if not self.attachments.of(container_id):
@@ -262,7 +267,8 @@ class AttachmentReconciler:
         async with self.veths.locks.of(container_id):
             if not self.lacks_interface(container_id):
                 return
-            if not await self.end_if_gone(container_id):
+            has_exited = await self.end_if_gone(container_id)
+            if not has_exited:
                 self.unreconciled.add(container_id)
             elif is_engine_id(container_id):
                 for listener in self.exit_listeners:
@@ -311,24 +317,27 @@ class AttachmentReconciler:
         records, names = self.attachments.of(container_id), self.names.records_of(container_id)
         await self.reconcile(container_id, ())
         for record in records:
-            further = tuple((name, address) for name, address in names if name not in record.names)
-            aliases = further if names else record.aliases  # if it was paused before, it has no names left
-            exited = Container(AttachmentId(container_id), "", "")
+            non_default = tuple((name, address) for name, address in names if name not in record.names)
+            aliases = (
+                non_default if names else record.aliases
+            )  # if it was paused before, it has no names left
+            exited = Container(AttachmentId(container_id), reference="", namespace="")
             self.attachments.put(structs.replace(record, container=exited, aliases=aliases))
         self._forget(container_id)
 
     async def differences(self, _complete: bool) -> list[Difference]:
         """See ``reconciler.Part``: running containers that lack an interface, or are not reconciled."""
-        await self._exit_checks.finish(RUN_STATE_TIMEOUT)
+        await self._exit_checks.finish(RUN_STATE_TIMEOUT)  # they add running containers to ``unreconciled``
         found = []
         for container_id in self.unreconciled:
             removed = [endpoint for endpoint in self.endpoints.of(container_id) if endpoint.lacks_interface]
             what = [
                 f"the interface {endpoint.interface} of {endpoint.container.shown}" for endpoint in removed
             ]
-            words = (" and ".join(what), "was removed") if what else (container_id, "was not connected")
-            if not self.veths.locks.taken(container_id):
-                found.append(Difference("link", *words, partial(self._restore, container_id)))
+            subject = " and ".join(what) if removed else container_id
+            wrong = "was removed" if removed else "was not connected"
+            if not self.veths.locks.taken(container_id):  # or else a request is changing it right now
+                found.append(Difference("link", subject, wrong, partial(self._restore, container_id)))
         return found
 
     async def _restore(self, container_id: str) -> None:
@@ -339,9 +348,11 @@ class AttachmentReconciler:
             try:
                 await self.reconcile(container_id, records)
             except UserError:
-                if not await self.end_if_gone(container_id):
+                has_exited = await self.end_if_gone(container_id)
+                if not has_exited:
                     raise
-            self.release_addresses(container_id, had.difference(*(record.addresses for record in records)))
+            unwanted = had.difference(*(record.addresses for record in records))
+            self.release_addresses(container_id, unwanted)
 
     # -- releasing addresses and names -----------------------------------------------------------------------
 
@@ -355,6 +366,7 @@ class AttachmentReconciler:
                 self.addresses.release(container_id, interface.ip)
 
     def release_except(self, container_id: str, held: Sequence[IPv4Interface]) -> None:
+        """Release the addresses of a container that are not in ``held``."""
         self.release_addresses(
             container_id, [address for address in self.addresses.held_by(container_id) if address not in held]
         )

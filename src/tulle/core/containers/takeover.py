@@ -34,9 +34,9 @@ async def remove_exited(containers: AttachmentReconciler, survivors: Sequence[En
     without_veth = {record.container.id for record in containers.attachments if record.container.reference}
     without_veth.difference_update(endpoint.container.id for endpoint in survivors)
     gone = [container_id for container_id in without_veth if await containers.is_gone(container_id)]
-    # All these names must be removed before the node gossips. The first removal already pumps the node, which
-    # then dials its peers. So this loop must not yield to the event loop. It does not, because
-    # ``end_or_pause`` never yields for a container without endpoints.
+    # All these names must be removed before this host gossips, or other hosts would get dead addresses. The
+    # first removal already starts the dialing of peers. So this loop must not yield to the event loop. It
+    # does not, because ``end_or_pause`` never yields for a container without endpoints.
     for container_id in gone:
         await containers.end_or_pause(container_id)
     # Containers of Docker's network driver have no record: they have exited if no veth has their addresses.
@@ -65,8 +65,10 @@ async def take_over(
             _update_record(containers, endpoint, names_lost, names_were_off)
     for container_id in {attachment.container.id for attachment in containers.attachments}:
         async with containers.veths.locks.of(container_id):
-            if containers.lacks_interface(container_id) and not await containers.end_if_gone(container_id):
-                containers.unreconciled.add(container_id)  # it still runs, and gets a new interface
+            if containers.lacks_interface(container_id):
+                has_exited = await containers.end_if_gone(container_id)
+                if not has_exited:
+                    containers.unreconciled.add(container_id)  # so that it gets a new interface
     records = {
         endpoint.veth: containers.attachments.get(endpoint.container.id, endpoint.network)
         for endpoint in containers.endpoints
@@ -90,31 +92,44 @@ def _update_record(
 ) -> None:
     """Correct the record of an endpoint, which is missing after a lost state, or outdated after a crash.
 
-    The record gets the addresses on the interface that IPAM holds for the container (``ours``); if IPAM holds
-    none of them, it gets them all. Of the record's other addresses, it keeps those that IPAM still holds.
+    Three lists of addresses may differ: the interface's, the record's, and those that IPAM holds for the
+    container. IPAM decides: the new record has each address of the other two lists that IPAM holds. But if
+    IPAM holds none of the interface's addresses, as after a lost state, the record gets all of these.
     """
     ident = endpoint.container.id
     containers.files.update(ident)
     held = containers.addresses.held_by(ident)
-    ours = tuple(address for address in endpoint.addresses if address in held) or endpoint.addresses
+    held_on_interface = tuple(address for address in endpoint.addresses if address in held)
+    ours = held_on_interface or endpoint.addresses
     if ours != endpoint.addresses:
         containers.veths.put(replace(endpoint, addresses=ours))  # the container has added the others itself
     if endpoint.lacks_network:
         return
     record = containers.attachments.get(ident, endpoint.network)
     had_other_namespace = record and record.container.namespace not in ("", endpoint.container.namespace)
-    # Such a record is of a former container with this id, unless the engine restarts containers.
-    if record is None or (had_other_namespace and not endpoint.engine.keeps_addresses):
+    # An engine that ``keeps_addresses`` restarts the same container in a new namespace.
+    is_of_previous_container = had_other_namespace and not endpoint.engine.keeps_addresses
+    if record is None or is_of_previous_container:
         record = Attachment.of(endpoint)
-    wanted = dict.fromkeys([*(address for address in record.addresses if address in held), *ours])
+    held_in_record = [address for address in record.addresses if address in held]
+    wanted = dict.fromkeys([*held_in_record, *ours])
     containers.attachments.put(structs.replace(record, addresses=tuple(wanted), container=endpoint.container))
     if len(wanted) > len(ours):  # the interface lacks some of its addresses
         containers.unreconciled.add(ident)
-    name = containers.files.namespace_using_dns(ident) if names_lost else None  # its default DNS name
-    if names_were_off and not containers.names.records_of(ident) and netns_lookup.is_reference(ident):
-        name = parse_container(ident).hostname
+    name = _name_to_restore(containers, ident, names_lost, names_were_off)
     if name is not None:
-        containers.register_names(structs.replace(record, names=(name,)), endpoint.network, None, ours)
+        named = structs.replace(record, names=(name,))
+        containers.register_names(named, endpoint.network, hostname=None, addresses=ours)
+
+
+def _name_to_restore(
+    containers: AttachmentReconciler, ident: str, names_lost: bool, names_were_off: bool
+) -> str | None:
+    """A container's default DNS name if ``take_over`` must register it; otherwise None."""
+    name = containers.files.namespace_using_dns(ident) if names_lost else None
+    if names_were_off and not containers.names.records_of(ident) and netns_lookup.is_reference(ident):
+        return parse_container(ident).hostname  # the id specifies a namespace, from which the name follows
+    return name
 
 
 async def compare_addresses(containers: AttachmentReconciler) -> None:
@@ -127,7 +142,8 @@ async def compare_addresses(containers: AttachmentReconciler) -> None:
             _adopt(containers, container_id, endpoints)
     # Only a holder whose id specifies a network namespace can be checked here. If its lock is taken, a
     # request is just connecting or changing it.
-    for container_id in {*containers.addresses.held(), *containers.names.holders()} - connected.keys():
+    holders = {*containers.addresses.held(), *containers.names.holders()}
+    for container_id in holders - connected.keys():
         if netns_lookup.is_reference(container_id) and not containers.veths.locks.taken(container_id):
             async with containers.veths.locks.of(container_id):
                 has_record = bool(containers.attachments.of(container_id))
@@ -137,7 +153,8 @@ async def compare_addresses(containers: AttachmentReconciler) -> None:
 
 def _adopt(containers: AttachmentReconciler, container_id: str, endpoints: Iterable[Endpoint]) -> None:
     """Claim the addresses of a container if the saved allocations were lost."""
-    if containers.addresses.held_by(container_id) or containers.addresses.default_subnet is None:
+    allocation_is_off = containers.addresses.default_subnet is None
+    if allocation_is_off or containers.addresses.held_by(container_id):
         return
     for endpoint in endpoints:
         if not endpoint.lacks_network:  # otherwise ``_set_network`` claims them
@@ -152,13 +169,14 @@ async def networks_changed(containers: AttachmentReconciler) -> None:
 
 
 async def _find_network(containers: AttachmentReconciler, endpoint: Endpoint) -> None:
+    """Give an endpoint that ``lacks_network`` its isolated network, if gossip has brought that by now."""
     network = containers.networks.network_behind("", endpoint.mac, endpoint.addresses)
     if network.isolated:
         _set_network(containers, endpoint, network)
 
 
 async def move_to_network(containers: AttachmentReconciler, veth: str, network: Network) -> None:
-    """Put a running container on the successor of its lost network. It keeps its IP addresses."""
+    """Put a running container on a network that replaces its lost one. It keeps its IP addresses."""
     async with containers.veths.locked(veth) as endpoint:
         if endpoint is None or not endpoint.lacks_network:
             return

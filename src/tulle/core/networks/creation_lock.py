@@ -30,7 +30,7 @@ TIMEOUT = 2.0
 """Seconds for which a creation waits for other hosts."""
 MAX_DEFERRAL = 1.5
 """Seconds for which a host with an earlier request delays its response. Afterwards, neither has the lock."""
-_PAUSE = 0.01
+_PAUSE = 0.01  # seconds between two checks while waiting for gossip
 
 
 class Request(msgspec.Struct, frozen=True, array_like=True, order=True):
@@ -104,6 +104,7 @@ class CreationLock:
         return [host for host in self._hosts.all() if host.id != self._hosts.me and self._takes_part(host)]
 
     def _takes_part(self, host: Host) -> bool:
+        """Whether a host is asked. An unreachable permanent host is, and so prevents the lock."""
         if not host.connected:
             return host.role is not Role.EPHEMERAL and not self._hosts.has_left(host.id)
         runs_weave_net = host.role is Role.KEYLESS and not host.version
@@ -136,7 +137,7 @@ class CreationLock:
         for attempt in unfinished:
             attempt.is_revoked = True  # the requester goes on, perhaps with a network of the same name
         versions = {} if request.digest == self._digest() else self._channel().versions()
-        return Response(not unfinished, versions)
+        return Response(is_granted=not unfinished, versions=versions)
 
     def _digest(self) -> str:
         return self._channel().digest(False, now()).hex()
