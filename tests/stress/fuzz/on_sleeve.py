@@ -74,7 +74,7 @@ class _World:
         for path in INDEXES:
             count = self.sleeve.count(path)
             assert 0 <= count.received <= count.expected
-            native = self.sleeve._paths[path]
+            native = self.sleeve._paths.by_id[path]
             assert native._receiver._reassembly.size < MAX_HELD  # type: ignore[attr-defined]
         self.sleeve.close()
 

@@ -9,6 +9,7 @@ datagrams (``datagram_format``). A *chunk* is the part of a unit in one datagram
 daemon, such as a probe, whereas frames are the containers' traffic.
 
 - Paths: ``paths`` is the interface, ``native`` for tulle peers, ``weave`` for Weave Net peers.
+  ``path_table`` has the open ones.
 - Outbound: ``sending``, ``segmentation``, ``backpressure``. Inbound: ``receive_loop``, ``batch``,
   ``receiving``, ``reassembly``.
 - Keys: ``ciphers``, ``keyring``, ``buffers``.

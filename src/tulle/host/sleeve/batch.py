@@ -25,7 +25,7 @@ _MIN_STRIDE = 256
 
 _MAX_DATAGRAMS = _BUFFER_SIZE // (_MIN_STRIDE - HEADER.size) + 1
 
-NO_INDEX = -1
+NO_INDEX = -1  # see ``Batch.index``
 
 
 class Unit(NamedTuple):
@@ -45,6 +45,7 @@ class Run(NamedTuple):
 
     ``body`` has their contents without headers. ``header`` and ``size`` are the first datagram's header and
     length; the other fields are from that header (``datagram_format``), where ``path`` is the path's index.
+    ``position`` counts the unit's datagrams from 0, and ``last`` is the position of its last datagram.
     """
 
     header: bytes
@@ -106,7 +107,7 @@ class Batch:
         expected = self._expected_stride
         if not expected:
             self.hold(self.buffer[:size], stride)
-        elif stride == expected or size == stride < expected:  # a single shorter datagram fits too
+        elif stride == expected or (size == stride and stride < expected):  # one shorter datagram fits too
             self._data = None
             self._headers, self._bodies = self._split_buffers
             self._measure(size, stride)
@@ -152,9 +153,10 @@ class Batch:
         path, sequence, kind, position, last, padding = HEADER.unpack_from(headers)
         total = self._size - count * HEADER.size  # of all bodies
         last_has_body = total > (count - 1) * (self._stride - HEADER.size)
-        if position or last + 1 != count or not last_has_body:
+        spans_unit = position == 0 and last + 1 == count
+        if not (spans_unit and last_has_body):
             return None
-        if not continues(headers[: count * HEADER.size], 0):
+        if not continues(headers[: count * HEADER.size], 0):  # the positions are not 0, 1, 2, ...
             return None
         return Unit(path, sequence, kind, padding, bytes(headers[: HEADER.size]), self._bodies[:total], count)
 
@@ -169,19 +171,23 @@ class Batch:
         start = at * HEADER.size
         header = bytes(self._headers[start : start + HEADER.size])
         path, sequence, kind, position, last, padding = HEADER.unpack(header)
-        end = max(at, min(self.count - 1, at + last - position)) + 1  # of the unit, or of the batch
-        if end > at + 1 and not (
-            self._has_body_before(end) and continues(self._headers[start : end * HEADER.size], position)
-        ):
-            end = at + 1
-        chunk, total = self._stride - HEADER.size, self._size - self.count * HEADER.size
-        body = self._bodies[at * chunk : total if end == self.count else end * chunk]
+        # The run is the datagrams from ``at`` to before ``end``. It ends with its unit, or with the batch.
+        unit_end = at + (last - position) + 1
+        end = max(at + 1, min(unit_end, self.count))
+        if end > at + 1:
+            run_headers = self._headers[start : end * HEADER.size]
+            if not (self._has_body_before(end) and continues(run_headers, position)):
+                end = at + 1
+        body_size = self._stride - HEADER.size
+        all_bodies_size = self._size - self.count * HEADER.size
+        body_end = all_bodies_size if end == self.count else end * body_size  # the last body may be shorter
+        body = self._bodies[at * body_size : body_end]
         size = min(self._stride, self._size - at * self._stride)
         return Run(header, path, sequence, kind, position, last, padding, end - at, body, size)
 
     def _measure(self, size: int, stride: int) -> None:
         self._size, self._stride = size, stride
-        self.count = -(-size // stride)
+        self.count = -(-size // stride)  # rounded up
 
     def _has_body_before(self, end: int) -> bool:
         """Whether the datagram before ``end`` has more than a header."""

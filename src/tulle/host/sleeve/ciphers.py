@@ -110,7 +110,7 @@ def _cipher_class(seal: Seal) -> Callable[[bytes], Aead]:
 
 def nonce(header: bytes | bytearray | memoryview) -> bytes:
     """The nonce of the unit with this header: its sequence number, which is unique for each key."""
-    return b"\0\0\0\0" + bytes(header[8:16])
+    return b"\0\0\0\0" + bytes(header[8:16])  # the eight bytes after the path's index, padded to 12
 
 
 class SendingKeys:
@@ -173,10 +173,14 @@ class ReceivingKeys:
 
     def opened(self, epoch: int, now: float) -> None:
         """Record that a unit of this epoch was authentic. If the epoch is later, it becomes the newest."""
-        if epoch == self._newest or (epoch := self._unwrap(epoch)) <= self._newest:
+        if epoch == self._newest:
+            return
+        epoch = self._unwrap(epoch)
+        if epoch <= self._newest:
             return
         self._derive(epoch)
-        previous, self._newest, self._newest_since = self._newest, epoch, now
+        previous = self._newest
+        self._newest, self._newest_since = epoch, now
         self._keep(lambda key_epoch: key_epoch >= epoch or key_epoch == previous)
 
     def expire(self, now: float) -> None:
@@ -186,7 +190,9 @@ class ReceivingKeys:
 
     def _unwrap(self, epoch: int) -> int:
         """A header has its epoch modulo ``_EPOCHS``. Returns the matching epoch nearest to the newest."""
-        return self._newest + (epoch - self._newest + _EPOCHS // 2) % _EPOCHS - _EPOCHS // 2
+        half = _EPOCHS // 2
+        distance = ((epoch - self._newest + half) % _EPOCHS) - half  # from -half to half - 1
+        return self._newest + distance
 
     def _keep(self, is_needed: Callable[[int], bool]) -> None:
         self._secrets = {epoch: secret for epoch, secret in self._secrets.items() if is_needed(epoch)}

@@ -98,7 +98,7 @@ class EndToEndEncryption:
             self._frame_buffer = memoryview(bytearray(MAX_FRAME))
         self._settings, self.active = settings, True
         self.flush()
-        self._senders = {
+        self._senders = {  # keep the sessions that use our current key pair and the peer's current key
             peer: sender
             for peer, sender in self._senders.items()
             if sender.pairing == (settings.own[0].generation, settings.keys.get(peer))
@@ -142,7 +142,8 @@ class EndToEndEncryption:
         is_in_transit = hops_left < HOPS
         if is_in_transit or self._settings is None or peer in self._settings.keyless:
             return False
-        if peer is None or (sender := self._sender(peer, via)) is None:
+        sender = None if peer is None else self._sender(peer, via)
+        if peer is None or sender is None:
             self.without_key += 1
             return True
         if peer in self._settings.relay_only:  # no direct path is expected, so the relay will stay
@@ -167,16 +168,19 @@ class EndToEndEncryption:
             return sender
         if self._settings is None or peer not in self._settings.keys:
             return None
-        pairing = self._settings.pairings(peer)[0]
+        pairing = self._settings.pairings(peer)[0]  # the current keys of both ends
         shared_secret = self._settings.secret(peer, pairing)
         if shared_secret is None:
             return None
-        self.flush()
+        self.flush()  # a session over another relay ends here, and must not lose its waiting frames
         session = secrets.randbits(64)
         keys = Keys(session_secret(shared_secret, self._settings.me, session), b"")  # a session only sends
         packets = RelayedDatagrams(self._frame_buffer, self._outputs.forward)
-        outward = PathSender(NativePath(peer, session, 0, keys), packets, self._buffers, self._clock)
-        outward.set_target(UsePath(PathId(0), None, _UNUSED_ADDRESS, self._settings.mtu - HEADERS, GROUP))
+        # ``packets`` stands in for the socket, so of the target only the size and the group matter.
+        path = NativePath(peer, send_index=session, receive_index=0, keys=keys)
+        outward = PathSender(path, packets, self._buffers, self._clock)
+        datagram_size = self._settings.mtu - HEADERS
+        outward.set_target(UsePath(PathId(0), None, _UNUSED_ADDRESS, size=datagram_size, group=GROUP))
         made = self._senders[peer] = _Sender(pairing, relay, packets, outward)
         return made
 

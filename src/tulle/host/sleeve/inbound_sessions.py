@@ -52,7 +52,8 @@ class _Session:
     def take(self, run: Run) -> list[memoryview]:
         self.receiver.take(run, self)
         if self.pairing is None and self.keyring.current is not None:  # a candidate has just decrypted
-            self.pairing, self.candidates = self.candidates[self.keyring.current], {}
+            self.pairing = self.candidates[self.keyring.current]
+            self.candidates = {}
         frames, self._frames = self._frames, []
         return frames
 
@@ -105,8 +106,9 @@ class InboundSessions:
         session = self._open.get(run.path) or self._begin(run.path)  # ``path`` is the session number
         if session is None:
             return [], run.number  # all datagrams of the run are dropped
-        dropped = session.receiver.dropped
-        return session.take(run), session.receiver.dropped - dropped
+        dropped_before = session.receiver.dropped
+        frames = session.take(run)
+        return frames, session.receiver.dropped - dropped_before
 
     def _begin(self, number: int) -> _Session | None:
         """Open a new session, or continue an ended session. None if that has no valid keys any more."""

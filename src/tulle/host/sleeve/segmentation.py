@@ -4,7 +4,18 @@ Each segment gets a copy of the headers with its own lengths, sequence number, f
 ``packets`` makes ordinary Ethernet frames, for Weave Net peers and old kernels. ``Superframe.header`` also
 lets ``sending`` cut a superframe into smaller superframes.
 
-A frame of the TAP device has ``PREFIX`` bytes before its Ethernet header (``vnet_header``).
+The offsets in a ``Superframe`` count from the start of the TAP device's frame:
+
+    | offload header | TAP header | Ethernet, VLAN tags | IP header | TCP or UDP header | payload |
+    0            VNET.size      PREFIX               network    transport            payload    size
+
+Checksums are built from ones' complement sums (RFC 1071). Such a sum is computed here as an ordinary sum,
+which is then *folded* into 16 bits: ``total % 0xFFFF or 0xFFFF``. The expression is written out each time, to
+save a call per packet. A checksum field has one of two values:
+
+- A *complete* checksum is ``0xFFFF - folded``, over all the bytes that it covers.
+- A *partial* checksum is the folded sum of only the pseudo header: addresses, protocol and length. The
+  offload header then has ``NEEDS_CHECKSUM``, and the rest is added later.
 """
 
 import struct
@@ -25,12 +36,24 @@ _IPV4_HEADER, _IPV6_HEADER = 20, 40
 _MAX_PACKET_SIZE = 0xFFFF
 """Maximum size of an IP packet."""
 
-_TCP = 6
-_FIN_AND_PSH, _CWR = 0x09, 0x80
+_TCP = 6  # the protocol number
+_FIN_AND_PSH = 0x09  # TCP flags that only the last segment keeps
+_CWR = 0x80  # a TCP flag that only the first segment keeps
+_ETHERTYPE_SIZE, _VLAN_TAG_SIZE = 2, 4
+_ZERO_CHECKSUM = 0xFFFF
+"""Replaces a complete checksum of 0, which UDP reads as "no checksum". Ones' complement makes them equal."""
+
+# The offsets of fields in their headers. The first byte of an IP header has the version in its high four
+# bits. In IPv4, its low four bits have the header's length in 32-bit words.
+_IPV4_LENGTH_AT, _IPV4_ID_AT, _IPV4_CHECKSUM_AT, _IPV4_ADDRESSES_AT = 2, 4, 10, 12
+_IPV6_LENGTH_AT, _IPV6_ADDRESSES_AT = 4, 8
+_TCP_SEQUENCE_AT, _TCP_DATA_OFFSET_AT, _TCP_FLAGS_AT, _TCP_CHECKSUM_AT = 4, 12, 13, 16
+_UDP_LENGTH_AT, _UDP_CHECKSUM_AT = 4, 6
+_VNET_GSO_TYPE, _VNET_HEADER_LENGTH, _VNET_GSO_SIZE = 1, slice(2, 4), slice(4, 6)
 
 
 class Superframe(msgspec.Struct, frozen=True):
-    """The headers of a superframe, and the offsets of its parts from the start of the vnet header."""
+    """The headers of a superframe, and the offsets of its parts."""
 
     headers: bytes
     is_tcp: bool
@@ -56,7 +79,8 @@ class Superframe(msgspec.Struct, frozen=True):
         transport = VNET.size + offload.checksum_start
         if transport + _TCP_HEADER > size:
             return None
-        payload = transport + ((frame[transport + 12] >> 4) * 4 if is_tcp else _UDP_HEADER)
+        # The high four bits of TCP's data offset are the header's length in 32-bit words.
+        payload = transport + ((frame[transport + _TCP_DATA_OFFSET_AT] >> 4) * 4 if is_tcp else _UDP_HEADER)
         network = network_header(frame)
         if network is None or size - network > _MAX_PACKET_SIZE:
             return None
@@ -69,58 +93,64 @@ class Superframe(msgspec.Struct, frozen=True):
     def header(self, start: int, end: int) -> bytearray:
         """The headers for the payload from offset ``start`` to ``end``: one segment, or several.
 
-        The checksum stays partial: the sum of the pseudo header, with the new length.
+        The TCP or UDP checksum stays partial.
         """
         headers = bytearray(self.headers)
         self._set_network(headers, start, end)
-        length = end - start + self.payload - self.transport
-        at = self.transport + (16 if self.is_tcp else 6)  # the checksum field
-        before = self.size - self.transport
-        # In ones' complement: subtract the old length, and add the new one.
-        partial = _U16.unpack_from(headers, at)[0] + 0xFFFF - (before & 0xFFFF) + length
-        _U16.pack_into(headers, at, partial % 0xFFFF or 0xFFFF)
+        # The pseudo header has the length of the TCP or UDP packet, so replace that in the partial checksum.
+        # In ones' complement, adding ``0xFFFF - x`` subtracts ``x``.
+        old_length = self.size - self.transport
+        length = (self.payload - self.transport) + (end - start)
+        checksum_at = self.transport + (_TCP_CHECKSUM_AT if self.is_tcp else _UDP_CHECKSUM_AT)
+        total = _U16.unpack_from(headers, checksum_at)[0] + (0xFFFF - (old_length & 0xFFFF)) + length
+        folded = total % 0xFFFF or 0xFFFF
+        _U16.pack_into(headers, checksum_at, folded)
         if self.is_tcp:
             self._set_tcp(headers, start, first=start == self.payload, last=end == self.size)
         else:
-            _U16.pack_into(headers, self.transport + 4, length)
+            _U16.pack_into(headers, self.transport + _UDP_LENGTH_AT, length)
         # Correct ``hdr_len`` in the offload header. The kernel's value can include payload, and a TAP device
         # refuses a frame that is shorter than that value.
-        headers[2:4] = min(self.payload - VNET.size, 0xFFFF).to_bytes(2, "little")
-        if end - start <= self.gso_size:  # a single segment: clear ``gso_type`` and ``gso_size``
-            headers[1] = 0
-            headers[4:6] = b"\0\0"
+        headers[_VNET_HEADER_LENGTH] = min(self.payload - VNET.size, 0xFFFF).to_bytes(2, "little")
+        if end - start <= self.gso_size:  # a single segment is an ordinary frame
+            headers[_VNET_GSO_TYPE] = 0
+            headers[_VNET_GSO_SIZE] = b"\0\0"
         return headers
 
     def _set_network(self, headers: bytearray, start: int, end: int) -> None:
-        at = self.network
-        length = end - start + self.payload - at
-        if headers[at] >> 4 == 6:
-            _U16.pack_into(headers, at + 4, length - 40)
+        """Set the length in the IP header, and in IPv4 also the id and the checksum."""
+        ip = self.network
+        ip_length = (self.payload - ip) + (end - start)
+        if headers[ip] >> 4 == 6:  # IPv6's length excludes its fixed header
+            _U16.pack_into(headers, ip + _IPV6_LENGTH_AT, ip_length - _IPV6_HEADER)
             return
-        _U16.pack_into(headers, at + 2, length)
-        number = _U16.unpack_from(headers, at + 4)[0] + (start - self.payload) // self.gso_size  # the IPv4 id
-        _U16.pack_into(headers, at + 4, number & 0xFFFF)
-        headers[at + 10 : at + 12] = b"\0\0"
-        ip_header = headers[at : at + (headers[at] & 15) * 4]
-        _U16.pack_into(headers, at + 10, checksum(ip_header))
+        _U16.pack_into(headers, ip + _IPV4_LENGTH_AT, ip_length)
+        earlier_segments = (start - self.payload) // self.gso_size
+        ip_id = _U16.unpack_from(headers, ip + _IPV4_ID_AT)[0] + earlier_segments
+        _U16.pack_into(headers, ip + _IPV4_ID_AT, ip_id & 0xFFFF)
+        checksum_at, header_length = ip + _IPV4_CHECKSUM_AT, (headers[ip] & 0x0F) * 4
+        headers[checksum_at : checksum_at + 2] = b"\0\0"
+        _U16.pack_into(headers, checksum_at, checksum(headers[ip : ip + header_length]))
 
     def _set_tcp(self, headers: bytearray, start: int, *, first: bool, last: bool) -> None:
-        at = self.transport
-        sequence = _U32.unpack_from(headers, at + 4)[0] + start - self.payload
-        _U32.pack_into(headers, at + 4, sequence & 0xFFFFFFFF)
-        headers[at + 13] &= ~(0 if last else _FIN_AND_PSH) & ~(0 if first else _CWR)
+        """Set the sequence number and the flags."""
+        sequence_at = self.transport + _TCP_SEQUENCE_AT
+        sequence = _U32.unpack_from(headers, sequence_at)[0] + (start - self.payload)
+        _U32.pack_into(headers, sequence_at, sequence & 0xFFFFFFFF)
+        cleared_flags = (0 if last else _FIN_AND_PSH) | (0 if first else _CWR)
+        headers[self.transport + _TCP_FLAGS_AT] &= ~cleared_flags
 
 
 def network_header(frame: memoryview | bytearray) -> int | None:
     """The offset of the IP header, after VLAN tags; None if there is none."""
-    at = PREFIX + ETHERNET - 2
-    while at + 22 <= len(frame):
-        ethertype = _U16.unpack_from(frame, at)[0]
+    ethertype_at = PREFIX + ETHERNET - _ETHERTYPE_SIZE
+    while ethertype_at + _ETHERTYPE_SIZE + _IPV4_HEADER <= len(frame):
+        ethertype = _U16.unpack_from(frame, ethertype_at)[0]
         if ethertype in (_IPV4, _IPV6):
-            return at + 2
+            return ethertype_at + _ETHERTYPE_SIZE
         if ethertype != _VLAN:
             return None
-        at += 4
+        ethertype_at += _VLAN_TAG_SIZE
     return None
 
 
@@ -145,46 +175,59 @@ def packets(frame: memoryview | bytearray) -> Iterator[bytes]:
 
 
 def _tcp_packets(found: Superframe, frame: memoryview | bytearray) -> Iterator[bytes]:
-    """``packets`` for TCP, three times as fast: the checksum of the common headers is computed once."""
-    head = bytearray(found.headers[PREFIX:])
+    """``packets`` for TCP, three times as fast: what all segments have in common is summed only once."""
+    head = bytearray(found.headers[PREFIX:])  # from the Ethernet header on; rewritten for each segment
     ip, tcp = found.network - PREFIX, found.transport - PREFIX
+    sequence_at, flags_at = tcp + _TCP_SEQUENCE_AT, tcp + _TCP_FLAGS_AT
+    tcp_checksum_at = tcp + _TCP_CHECKSUM_AT
     is_ipv4 = head[ip] >> 4 == 4
-    (first_id,) = _U16.unpack_from(head, ip + 4)
-    (sequence,) = _U32.unpack_from(head, tcp + 4)
-    flags = head[tcp + 13]
-    # Clear what differs between segments: sequence, flags and checksum; in IPv4, length, id and checksum.
-    head[tcp + 4 : tcp + 8], head[tcp + 13], head[tcp + 16 : tcp + 18] = bytes(4), 0, bytes(2)
+    (first_id,) = _U16.unpack_from(head, ip + _IPV4_ID_AT)  # unused in IPv6
+    (first_sequence,) = _U32.unpack_from(head, sequence_at)
+    all_flags = head[flags_at]
+
+    # Clear the fields that differ between segments, and sum the rest.
+    _U32.pack_into(head, sequence_at, 0)
+    head[flags_at] = 0
+    _U16.pack_into(head, tcp_checksum_at, 0)
     if is_ipv4:
-        head[ip + 2 : ip + 6], head[ip + 10 : ip + 12] = bytes(4), bytes(2)
-    ip_sum = ones_sum(head[ip:tcp])
-    addresses = head[ip + 12 : ip + 20] if is_ipv4 else head[ip + 8 : ip + 40]
-    tcp_sum = _TCP + ones_sum(head[tcp:]) + ones_sum(addresses)
+        _U16_PAIR.pack_into(head, ip + _IPV4_LENGTH_AT, 0, 0)  # the length, and the id after it
+        _U16.pack_into(head, ip + _IPV4_CHECKSUM_AT, 0)
+        addresses = head[ip + _IPV4_ADDRESSES_AT : ip + _IPV4_HEADER]
+    else:
+        addresses = head[ip + _IPV6_ADDRESSES_AT : ip + _IPV6_HEADER]
+    common_ip_sum = ones_sum(head[ip:tcp])
+    common_tcp_sum = _TCP + ones_sum(head[tcp:]) + ones_sum(addresses)
+
+    # For each segment, write these fields, and add them to the sums.
     for index, start in enumerate(range(found.payload, found.size, found.gso_size)):
         data = bytes(frame[start : start + found.gso_size])
-        length = len(head) - ip + len(data)
+        ip_length = len(head) - ip + len(data)
         if is_ipv4:
-            ip_id = first_id + index & 0xFFFF
-            _U16_PAIR.pack_into(head, ip + 2, length, ip_id)
-            _U16.pack_into(head, ip + 10, 0xFFFF - ((ip_sum + length + ip_id) % 0xFFFF or 0xFFFF))
+            ip_id = (first_id + index) & 0xFFFF
+            _U16_PAIR.pack_into(head, ip + _IPV4_LENGTH_AT, ip_length, ip_id)
+            folded = (common_ip_sum + ip_length + ip_id) % 0xFFFF or 0xFFFF
+            _U16.pack_into(head, ip + _IPV4_CHECKSUM_AT, 0xFFFF - folded)
         else:
-            _U16.pack_into(head, ip + 4, length - 40)
-        own_sequence = sequence + start - found.payload & 0xFFFFFFFF
+            _U16.pack_into(head, ip + _IPV6_LENGTH_AT, ip_length - _IPV6_HEADER)
+        tcp_length = ip_length - (tcp - ip)
+        sequence = (first_sequence + start - found.payload) & 0xFFFFFFFF
         is_last = start + len(data) == found.size
-        own_flags = flags & ~(0 if is_last else _FIN_AND_PSH) & ~(_CWR if index else 0)
-        length += ip - tcp  # now the length of the TCP segment
-        total = tcp_sum + length + (own_sequence >> 16) + (own_sequence & 0xFFFF) + own_flags + ones_sum(data)
-        _U32.pack_into(head, tcp + 4, own_sequence)
-        head[tcp + 13] = own_flags
-        _U16.pack_into(head, tcp + 16, (0xFFFF - (total % 0xFFFF or 0xFFFF)) or 0xFFFF)
+        cleared_flags = (0 if is_last else _FIN_AND_PSH) | (0 if index == 0 else _CWR)
+        flags = all_flags & ~cleared_flags
+        _U32.pack_into(head, sequence_at, sequence)
+        head[flags_at] = flags
+        total = common_tcp_sum + tcp_length + (sequence >> 16) + (sequence & 0xFFFF) + flags + ones_sum(data)
+        folded = total % 0xFFFF or 0xFFFF
+        _U16.pack_into(head, tcp_checksum_at, (0xFFFF - folded) or _ZERO_CHECKSUM)
         yield bytes(head) + data
 
 
 def _completed(frame: bytearray) -> bytes:
-    """The Ethernet frame with a complete checksum."""
+    """The Ethernet frame without the TAP device's headers. A partial checksum is completed."""
     offload = vnet_header.read_vnet(frame)
     if offload.flags & NEEDS_CHECKSUM:
         start = VNET.size + offload.checksum_start
         at = start + offload.checksum_offset
         if start >= PREFIX + ETHERNET and at + 2 <= len(frame):
-            _U16.pack_into(frame, at, checksum(frame[start:]) or 0xFFFF)  # in UDP, zero means "no checksum"
+            _U16.pack_into(frame, at, checksum(frame[start:]) or _ZERO_CHECKSUM)
     return bytes(frame[PREFIX:])

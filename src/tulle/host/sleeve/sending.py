@@ -27,7 +27,7 @@ MIN_PAYLOAD_SIZE = 400
 """Bytes of UDP payload that every IPv4 path transports. A superframe needs at most 255 such datagrams."""
 
 _FRAME = int(Kind.FRAME)
-_LENGTH = LENGTH.size
+_LENGTH = LENGTH.size  # in a unit with several frames, each frame follows its length
 
 _MAX_GROUP = 48
 """Limit for the datagrams of a unit from ``_send_split``. Each adds up to ``ALIGN`` bytes of padding, and the
@@ -68,11 +68,11 @@ class PathSender:
         self._endpoint = UdpAddress("0.0.0.0", 0)
         self._local = ""  # the source address; "" lets the kernel choose
         self._chunk_size = 0  # the bytes of a unit that fit into one datagram
-        self._group = self._allowed_group = 0
-        """The group in use, and the group from ``set_target``. They differ while ``_may_be_slow``."""
+        self._allowed_group = 0  # the group from ``set_target``
+        self._group = 0  # the group in use: 1 while ``_may_be_slow``, and then ``_allowed_group``
         self._may_be_slow = may_be_slow
-        self._sample_until, self._sample_first = clock(), 0
-        """The end of the current measurement of speed, and ``sent`` at its start."""
+        self._sample_until = clock()  # the end of the current measurement of speed
+        self._sent_before_sample = 0
         self._waiting: list[bytes] = []
         """Small frames for the next datagram, which has ``_room_left`` bytes for more."""
         self._room_left = 0
@@ -102,8 +102,8 @@ class PathSender:
         socket has sent it; see ``sendmsg.Sending.post``.
         """
         size = len(frame) + _LENGTH
-        if size + self._tag > self._chunk_size:
-            if self._waiting:
+        if size + self._tag > self._chunk_size:  # a large frame
+            if self._waiting:  # it must not overtake them
                 self.flush()
             if self._group:
                 self._send_large(frame)
@@ -119,7 +119,7 @@ class PathSender:
         self._room_left -= size
 
     def alone(self, frame: memoryview) -> None:
-        """Send a small frame while no others wait. See ``paths.Path``."""
+        """Send a small frame while no others wait. This is ``_send_one``, written out for lower latency."""
         number = self.sent
         self.sent = number + 1
         self.small += 1
@@ -159,13 +159,17 @@ class PathSender:
         self._send_one(Kind.MESSAGE, body, order.endpoint, order.local)
 
     def _send_one(self, kind: Kind, body: bytes, endpoint: UdpAddress, local: str) -> None:
-        header, aead, unit_nonce = self._next_unit(kind, len(body), 1, 0)
+        header, aead, unit_nonce = self._next_unit(kind, len(body), count=1, padding=0)
         if aead is not None:
             body = aead.encrypt(unit_nonce, body, header)
         self._socket.send((header, body), endpoint, local=local)
 
     def _next_unit(self, kind: Kind, size: int, count: int, padding: int) -> tuple[bytes, Aead | None, bytes]:
-        """The header, cipher and nonce of the next unit, of ``size`` bytes in ``count`` datagrams."""
+        """The header, cipher and nonce of the next unit, of ``size`` bytes in ``count`` datagrams.
+
+        A header has the path's index, the key epoch with the datagram number, the kind with the choice of
+        cipher (``seal``), this datagram's position in its unit, the last position, and the bytes of padding.
+        """
         number = self.sent
         self.sent += count
         keys = self._keys
@@ -193,18 +197,18 @@ class PathSender:
     def _measure_speed(self) -> None:
         """End ``_may_be_slow`` once enough datagrams were sent within one measurement."""
         if (now := self._clock()) >= self._sample_until:
-            self._sample_until, self._sample_first = now + _FAST_SECONDS, self.sent
-        elif self.sent - self._sample_first >= _FAST_DATAGRAMS:
+            self._sample_until, self._sent_before_sample = now + _FAST_SECONDS, self.sent
+        elif self.sent - self._sent_before_sample >= _FAST_DATAGRAMS:
             self._may_be_slow, self._group = False, self._allowed_group
 
     def _send_whole(self, frame: memoryview) -> None:
         """Send a frame as one unit. Without encryption, it is sent directly from its own buffer."""
         buffers, chunk = self._buffers, self._chunk_size
         length = len(frame) + self._tag
-        place = buffers.place() if self._tag else frame
-        layout = buffers.layout(place, chunk)
-        count = layout.cut(length)
-        header, aead, unit_nonce = self._next_unit(Kind.FRAME, length, count, 0)
+        place = buffers.place() if self._tag else frame  # the buffer from which the socket sends
+        layout = buffers.layout(place, chunk)  # its iovecs: a header and a chunk for each datagram
+        count = layout.cut(length)  # the number of datagrams
+        header, aead, unit_nonce = self._next_unit(Kind.FRAME, length, count, padding=0)
         if aead is not None:
             aead.encrypt_into(unit_nonce, frame, header, place[:length])
         layout.headers[: count * HEADER.size] = headers(header, count)
@@ -218,29 +222,33 @@ class PathSender:
         before its payload. They overwrite the end of the previous part, which is already in the output
         buffer.
         """
-        # ``head``: the bytes of the headers, which end where the payload begins.
-        buffers, head, tag, size = self._buffers, superframe.payload, self._tag, len(frame)
-        group = min(self._group, _MAX_GROUP)
-        # A unit has the headers, ``step`` bytes of whole segments, and the tag, in ``per_unit`` datagrams.
-        step = max(1, (group * self._chunk_size - tag - head) // superframe.gso_size) * superframe.gso_size
-        chunk = _even_chunk_size(head + step + tag, self._chunk_size)
-        per_unit = -(-(head + step + tag) // chunk)  # rounded up
-        place, filled, datagrams = buffers.place(), 0, 0  # an output buffer, with its bytes and datagrams
-        for start in range(head, size, step):
-            end = min(start + step, size)
-            length = end - start + head + tag
+        buffers, tag, frame_size = self._buffers, self._tag, len(frame)
+        head_size = superframe.payload  # the headers end where the payload begins
+
+        # A full unit has the headers, as many whole segments as fit into a group (at least one), and the tag.
+        room_for_payload = min(self._group, _MAX_GROUP) * self._chunk_size - tag - head_size
+        unit_payload = max(1, room_for_payload // superframe.gso_size) * superframe.gso_size
+        full_unit = head_size + unit_payload + tag
+        chunk = _even_chunk_size(full_unit, self._chunk_size)
+        per_unit = -(-full_unit // chunk)  # its datagrams; -(-a // b) divides and rounds up
+
+        # Encrypt the units one after the other into an output buffer, and send that whenever it is full.
+        output, used_bytes, used_datagrams = buffers.place(), 0, 0
+        for start in range(head_size, frame_size, unit_payload):
+            end = min(start + unit_payload, frame_size)
+            length = head_size + (end - start) + tag
             count = -(-length // chunk)
-            if filled + count * chunk > BUFFER:
-                self._send_chunks(buffers.layout(place, chunk), filled, chunk, per_unit)
-                place, filled, datagrams = buffers.place(), 0, 0
-            padding = count * chunk - length if end < size else 0
-            frame[start - head : start] = superframe.header(start, end)
-            header = self._seal(frame[start - head : end], count, padding, place[filled:])
-            at = datagrams * HEADER.size
-            buffers.layout(place, chunk).headers[at : at + count * HEADER.size] = headers(header, count)
-            filled += length + padding
-            datagrams += count
-        self._send_chunks(buffers.layout(place, chunk), filled, chunk, per_unit)
+            if used_bytes + count * chunk > BUFFER:
+                self._send_chunks(buffers.layout(output, chunk), used_bytes, chunk, per_unit)
+                output, used_bytes, used_datagrams = buffers.place(), 0, 0
+            padding = count * chunk - length if end < frame_size else 0  # the last datagram may be shorter
+            frame[start - head_size : start] = superframe.header(start, end)
+            header = self._seal(frame[start - head_size : end], count, padding, output[used_bytes:])
+            at = used_datagrams * HEADER.size
+            buffers.layout(output, chunk).headers[at : at + count * HEADER.size] = headers(header, count)
+            used_bytes += length + padding
+            used_datagrams += count
+        self._send_chunks(buffers.layout(output, chunk), used_bytes, chunk, per_unit)
 
     def _seal(self, unit: memoryview, count: int, padding: int, place: memoryview) -> bytes:
         """Encrypt a unit with its padding into ``place``. Returns its header."""

@@ -1,20 +1,25 @@
 """The packet loop of the sleeve: one UDP socket and one TAP device for all neighbours.
 
-The *pure part* (``datapath.sleeve``) decides which paths exist. This module executes its commands, and moves
-the frames. It runs in the event loop in which it is started.
+``datapath.sleeve`` decides which paths exist, without any I/O. This module executes its commands (``do``),
+keeps the paths in a ``PathTable``, and moves the frames. It runs in the event loop in which it is started.
 
 Outbound, each frame from the TAP device has a header with the short ids of its destination (``dst``) and of
-the next hop (``via``). ``_send_frames`` gives the frame to that hop's path. If the hop is only a relay, the
-frame is first encrypted end to end, and the result comes back through ``forward``. Paths collect small frames
-until ``_flush``.
+the next hop (``via``). If they differ, the next hop is a relay, which must not read the frame. So in an
+encrypted cluster, ``end_to_end`` wraps the frame in a new one, and calls ``forward`` with the result:
 
-Inbound, ``receive`` reads the socket through ``ReceiveLoop``, which calls ``take`` or ``take_one``. A
-datagram's first bytes identify its path, whatever its source address is. Datagrams of unknown paths are
-dropped and counted. The path decrypts the datagram and calls ``deliver``, and ``release_buffers`` writes the
-frames to the TAP device.
+    TAP -> _send_frames ----------------------------------------------> path -> socket
+                        -> _offer_to_end_to_end -> end_to_end -> forward -> path -> socket
+
+A path collects the small frames from ``Path.frame`` until ``_flush``. ``Path.alone`` sends immediately.
+
+Inbound, a datagram's first bytes identify its path, whatever its source address is. Datagrams of unknown
+paths are dropped and counted. The path decrypts the others:
+
+    socket -> receive -> ReceiveLoop -> take, take_one -> path -> deliver -> release_buffers -> TAP
 
 A ``Batch`` has the datagrams of one read. A ``Unit`` is encrypted as a whole and may span several datagrams,
-and a ``Run`` is consecutive datagrams of one unit.
+and a ``Run`` is consecutive datagrams of one unit. Besides frames, paths carry *messages*, which are the
+probes of ``datapath.sleeve``.
 """
 
 import time
@@ -43,6 +48,7 @@ from tulle.host.sleeve.datagram_format import HEADER, KIND, Kind
 from tulle.host.sleeve.end_to_end import EndToEndEncryption
 from tulle.host.sleeve.event_loop import add_reader
 from tulle.host.sleeve.native import Native
+from tulle.host.sleeve.path_table import PathTable
 from tulle.host.sleeve.paths import SMALL, Path
 from tulle.host.sleeve.pm_qos import PmQos
 from tulle.host.sleeve.receive_loop import ReceiveLoop
@@ -54,10 +60,10 @@ from tulle.host.sleeve.weave import WeaveFormat
 from tulle.mesh.peername import PeerName
 
 _MAC = slice(vnet_header.PREFIX, vnet_header.PREFIX + 6)  # a frame's destination MAC address
-_FRAME = int(Kind.FRAME)
+_END_TO_END_MAC = relayed_datagrams.MAC  # the destination MAC address of frames that ``end_to_end`` has made
+_FRAME = int(Kind.FRAME)  # the kind of a unit with exactly one frame
 _MAX_RELAYED = 4096
 """Limit for the pairs of hosts that ``relayed`` reports."""
-_NO_COUNT = PathCounters(0, 0, 0, 0)
 
 
 class Sleeve:
@@ -79,23 +85,16 @@ class Sleeve:
         """Datagrams that belong to no path."""
         self.undelivered = 0
         """Frames that were dropped because they were invalid, had no path, or were refused by the kernel."""
-        self._dropped_by_closed_paths = 0
         self._clock = clock
         self._pm_qos = pm_qos
-        self._was_frame = False  # the current ``receive`` has read a frame, not only a daemon's message
-        self._daemon_has_work = False  # what ``receive`` will return
+        self._received_frame = False  # the current ``receive`` has read a unit with one frame
+        self._daemon_has_work = False  # the current ``receive`` has given the daemon an event or a timer
         self._buffers = SealBuffers()
         self._receive_loop = ReceiveLoop(self.socket, self)
         self.socket.accept_only(())  # the socket's filter admits only the prefixes of open paths
         self._tap: Tap | None = None
         self._weave = WeaveFormat()
         self._report: Callable[[ReceivedMessage | SendRefused], None] | None = None
-        self._paths: dict[PathId, Path] = {}
-        self._native: dict[int, Native] = {}
-        """The paths to tulle peers, by the index in their datagrams."""
-        self._neighbour_of: dict[PathId, ShortId] = {}
-        self._by_neighbour: dict[int, Path] = {}
-        """The path that carries each neighbour's frames, by short id."""
         self._unflushed: set[Path] = set()  # the paths that have collected frames
         self._relayed: set[tuple[int, int]] = set()  # short ids of source and destination
         self._deliverable: list[bytes | memoryview] = []
@@ -103,6 +102,7 @@ class Sleeve:
         self.names: Mapping[ShortId, PeerName] = {}
         self._short_ids: dict[PeerName, ShortId] = {}
         self.end_to_end = EndToEndEncryption(self, clock)
+        self._paths = PathTable(on_path_lost=self.end_to_end.path_lost)
         self._handlers: dict[type, Callable[..., None]] = {
             OpenPath: self._open,
             ClosePath: self._close,
@@ -111,12 +111,10 @@ class Sleeve:
             SetPeerNames: self._set_short_ids,
             EncryptEndToEnd: self.end_to_end.set_keys,
         }
-        self._counts: dict[PathId, PathCounters] = {}
-        """The counters at the last ``changed_counts``."""
         self._end_reading: Callable[[], None] | None = None
 
     def start(self, tap: Tap, report: Callable[[ReceivedMessage | SendRefused], None]) -> None:
-        """Start to transport frames in the running event loop, and to report events to the pure part."""
+        """Start to transport frames in the running event loop. ``report`` tells ``datapath.sleeve``."""
         self._report = report
         self.use_tap(tap)
         self._end_reading = add_reader(self.socket.fileno(), self.receive)
@@ -135,15 +133,11 @@ class Sleeve:
         return self.end_to_end.active
 
     def count(self, path: PathId) -> PathCounters:
-        found = self._paths.get(path)
-        return found.count() if found is not None else _NO_COUNT
+        return self._paths.count(path)
 
     def changed_counts(self) -> dict[PathId, PathCounters]:
         """The counters of all paths that have changed since the last call."""
-        counts = {path: found.count() for path, found in self._paths.items()}
-        changed = {path: count for path, count in counts.items() if count != self._counts.get(path)}
-        self._counts = counts
-        return changed
+        return self._paths.changed_counts()
 
     def relayed(self) -> Set[tuple[ShortId, ShortId]]:
         """Pairs of hosts that exchanged frames over a relay since the last call, up to a limit."""
@@ -157,7 +151,7 @@ class Sleeve:
         - ``sleeve_dropped``: datagrams that were forged, repeated, damaged or late.
         - ``sleeve_undelivered``: frames that could not be sent or delivered.
         """
-        dropped = self._dropped_by_closed_paths + sum(path.count().dropped for path in self._paths.values())
+        dropped = self._paths.dropped()
         unknown = self.unknown_datagrams + self.end_to_end.unknown_datagrams
         return {
             "sleeve_strangers": unknown + self.socket.refused,
@@ -173,7 +167,7 @@ class Sleeve:
             self._tap.on_data(None)
         if self._pm_qos is not None:
             self._pm_qos.release()
-        for path in list(self._paths):
+        for path in list(self._paths.by_id):
             self._close(ClosePath(path))
         self.socket.close()
 
@@ -185,7 +179,7 @@ class Sleeve:
             self.deliver_here(frames, peer)
             return
         for frame in frames:
-            if frame[_MAC] == relayed_datagrams.MAC and self.end_to_end.is_ours(frame):
+            if frame[_MAC] == _END_TO_END_MAC and self.end_to_end.is_ours(frame):
                 self.end_to_end.take(frame)
             else:
                 self.deliver_here((frame,), peer)
@@ -203,12 +197,12 @@ class Sleeve:
         Returns False, and drops the frame, if one of the three peers has no short id.
         """
         ids = self._short_ids
-        to, origin, via = ids.get(dst), ids.get(src), ids.get(peer)
-        if to is None or origin is None or via is None:
+        dst_id, src_id, via = ids.get(dst), ids.get(src), ids.get(peer)
+        if dst_id is None or src_id is None or via is None:
             self.undelivered += 1
             return False
-        prefix = vnet_header.plain_prefix(to, origin, via)
-        if self.end_to_end.active and frame.startswith(relayed_datagrams.MAC):
+        prefix = vnet_header.plain_prefix(dst_id, src_id, via)
+        if self.end_to_end.active and frame.startswith(_END_TO_END_MAC):
             self.deliver((memoryview(bytearray(prefix + frame)),), peer)
             return True
         self._deliverable.append(prefix + frame)
@@ -222,19 +216,24 @@ class Sleeve:
     # Frames out
 
     def _send_frames(self, frames: list[memoryview]) -> None:
+        """Send the frames of one read from the TAP device."""
+        if len(frames) == 1 and len(frames[0]) <= SMALL:
+            was_sent = self._send_single(frames[0])
+            if was_sent:
+                return
         end_to_end = self.end_to_end
-        if len(frames) == 1 and len(frames[0]) <= SMALL and self._send_single(frames[0]):
-            return
         for frame in frames:
             _, dst, src, via = ROUTE.unpack_from(frame)
-            if via != dst and self._send_relayed(frame, src, dst):
-                continue
-            path = self._by_neighbour.get(via)
+            if via != dst:
+                was_taken = self._offer_to_end_to_end(frame, src, dst)
+                if was_taken:
+                    continue
+            path = self._paths.by_neighbour.get(via)
             if path is not None:
                 self._unflushed.add(path)
                 path.frame(frame)
-            elif frame[_MAC] == relayed_datagrams.MAC and end_to_end.is_ours(frame):
-                end_to_end.take(frame)  # the kernel has received it, but only the daemon can decrypt it
+            elif frame[_MAC] == _END_TO_END_MAC and end_to_end.is_ours(frame):
+                end_to_end.take(frame)  # inbound: a kernel tunnel has brought it, but only we can decrypt it
             else:
                 self.undelivered += 1
         self._flush()
@@ -242,27 +241,32 @@ class Sleeve:
     def _send_single(self, frame: memoryview) -> bool:
         """Send a single small frame immediately. Returns False if there is no path to its next hop."""
         _, dst, src, via = ROUTE.unpack_from(frame)
-        path = self._by_neighbour.get(via)
+        path = self._paths.by_neighbour.get(via)
         if path is None:
             return False
-        if via == dst or not self._send_relayed(frame, src, dst, alone=True):
-            path.alone(frame)  # sends it immediately
-        elif self._unflushed:  # the end-to-end headers have made the frame too large for ``alone``
-            self._flush()
+        if via != dst:
+            was_taken = self._offer_to_end_to_end(frame, src, dst, alone=True)
+            if was_taken:
+                if self._unflushed:  # the wrapped frame is no longer small, so ``forward`` has queued it
+                    self._flush()
+                return True
+        path.alone(frame)
         return True
 
-    def _send_relayed(self, frame: memoryview, src: int, dst: int, alone: bool = False) -> bool:
-        """Record a frame whose next hop is a relay, and encrypt it end to end if necessary.
+    def _offer_to_end_to_end(self, frame: memoryview, src: int, dst: int, alone: bool = False) -> bool:
+        """Record a frame whose next hop is a relay, and let ``end_to_end`` encrypt it if necessary.
 
-        Returns False if the caller must still send the frame as it is.
+        Returns True if ``end_to_end`` has taken the frame, and False if the caller must send it as it is.
         """
         if len(self._relayed) < _MAX_RELAYED:
             self._relayed.add((src, dst))
-        return self.end_to_end.active and self.end_to_end.send(frame, alone)
+        if not self.end_to_end.active:
+            return False
+        return self.end_to_end.send(frame, alone)
 
     def forward(self, frame: memoryview, neighbour: int) -> None:
         """Send a frame that ``end_to_end`` has made to its first relay, the neighbour with this short id."""
-        path = self._by_neighbour.get(neighbour)
+        path = self._paths.by_neighbour.get(neighbour)
         if path is None:
             self.undelivered += 1
         elif len(frame) <= SMALL and path not in self._unflushed:
@@ -270,69 +274,77 @@ class Sleeve:
         else:
             self._unflushed.add(path)
             path.frame(frame)
-            self.socket.flush()
+            self.socket.flush()  # it may still point into the frame, whose buffer ``end_to_end`` reuses
 
     def _flush(self) -> None:
+        """Send all collected frames. Each stage feeds the next: ``end_to_end``, the paths, the socket."""
         if self.end_to_end.active:
             self.end_to_end.flush()
         for path in self._unflushed:
             path.flush()
         self._unflushed.clear()
         self.socket.flush()
-        if self._deliverable:
+        if self._deliverable:  # ``_send_frames`` has decrypted inbound frames
             self.release_buffers()
 
     # Datagrams in
 
     def receive(self, *, drain: bool = False) -> bool:
-        """Read the socket, up to a limit. Returns True if the rest of the daemon may have work now, for
-        example after a message or a control frame.
+        """Read the socket, up to a limit. Returns True if the rest of the daemon may have work now.
 
-        A tiny datagram after a pause is *lone*, and probably a request. For latency, reading stops there, and
-        the container's reply is looked for first. With ``drain``, reading continues afterwards.
+        A *lone* datagram is a tiny one after a pause. It is probably a request, so latency matters:
+        ``ReceiveLoop`` delivers it and stops reading, and the container's reply is forwarded first. Further
+        datagrams wait for the next call, unless ``drain`` is set or the daemon has work.
         """
-        self._daemon_has_work = self._was_frame = False
-        is_lone, tap = self._receive_loop.receive(), self._tap
-        if tap is not None:
-            if not is_lone:
-                tap.mark_busy()
-            elif tap.read_one():  # a reply may be there already
-                self._daemon_has_work = True
-        # Frequent lone frames keep the CPUs awake, for latency. That may start a timer in the event loop.
-        if is_lone and self._was_frame and self._pm_qos is not None and self._pm_qos.frame_received():
-            self._daemon_has_work = True
-        if is_lone and (drain or self._daemon_has_work):
-            # In a busy event loop, the time between two calls always looks like a pause. Reading only one
-            # datagram in each call would let probes queue up until they time out.
-            self._receive_loop.drain()
+        self._daemon_has_work = self._received_frame = False  # ``report`` and ``_handle_frame`` set them
+        stopped_at_lone = self._receive_loop.receive()
+        tap = self._tap
+        if stopped_at_lone:
+            # 1. Forward the reply, which may be on the TAP device already.
+            if tap is not None:
+                was_control_frame = tap.read_one()  # not a container's frame, but one for the daemon
+                self._daemon_has_work |= was_control_frame
+            # 2. If lone frames are frequent, keep the CPUs awake. A lone message does not justify that.
+            if self._received_frame and self._pm_qos is not None:
+                has_started_timer = self._pm_qos.frame_received()
+                self._daemon_has_work |= has_started_timer
+            # 3. While the daemon has work, the time between two calls always looks like a pause. If each
+            # call read only one datagram, probes would queue up until they time out.
+            if drain or self._daemon_has_work:
+                self._receive_loop.drain()
+        elif tap is not None:
+            tap.mark_busy()  # there is traffic, so the TAP device's next frames are read in a batch too
         if self._deliverable:
             self.release_buffers()
         return self._daemon_has_work
 
     def take(self, batch: Batch, source: UdpAddress) -> None:
+        """Pass each datagram of a batch to its path."""
         unit = batch.whole()  # the common case: the batch is exactly one unit
-        if unit is not None and unit.kind & KIND == _FRAME:
-            path = self._native.get(unit.path)
+        if unit is not None and (unit.kind & KIND) == _FRAME:
+            path = self._paths.by_index.get(unit.path)
             if path is not None:
                 self._handle_frame(path, unit)
                 return
         at = 0
         while at < batch.count:
-            path = self._native.get(batch.index(at))
+            path = self._paths.by_index.get(batch.index(at))
             if path is None:
                 self._handle_non_native(batch.datagram(at), source)
                 at += 1
                 continue
             run = batch.run(at)
             path.take(run, source)
-            at += run.number
+            at += run.number  # of datagrams
 
     def take_one(self, datagram: memoryview, source: UdpAddress) -> None:
+        """Like ``take``, for a single datagram."""
         if len(datagram) > HEADER.size:
             index, sequence, kind, position, last, padding = HEADER.unpack_from(datagram)
-            path = self._native.get(index)
+            path = self._paths.by_index.get(index)
             if path is not None:
-                if position or last or kind & KIND != _FRAME:  # a part of a larger unit, or no single frame
+                is_whole_unit = position == 0 and last == 0  # it is its unit's first and last datagram
+                if not is_whole_unit or (kind & KIND) != _FRAME:
                     path.take(Run.alone(datagram), source)
                     return
                 header, body = bytes(datagram[: HEADER.size]), datagram[HEADER.size :]
@@ -342,13 +354,15 @@ class Sleeve:
 
     def _handle_frame(self, path: Native, unit: Unit) -> None:
         """Handle a unit with one frame, with the lowest latency."""
-        frame = path.open(unit)
+        frame = path.open(unit)  # decrypts it
         if frame is not None:
-            self._was_frame = True
-            (self.deliver if self.end_to_end.active else self.deliver_here)((frame,), path.peer)
+            self._received_frame = True
+            deliver = self.deliver if self.end_to_end.active else self.deliver_here  # saves a call
+            deliver((frame,), path.peer)
 
     def _handle_non_native(self, datagram: memoryview, source: UdpAddress) -> None:
-        if not self._weave.take(datagram, source):
+        is_from_weave_peer = self._weave.take(datagram, source)
+        if not is_from_weave_peer:
             self.unknown_datagrams += 1
 
     def release_buffers(self) -> None:
@@ -356,15 +370,16 @@ class Sleeve:
         tap = self._tap
         refused = self._deliverable if tap is None else tap.write_all(self._deliverable)
         for frame in refused:
-            if tap is None or not self._write_segmented(tap, bytearray(frame)):
+            was_written = tap is not None and self._write_segmented(tap, bytearray(frame))
+            if not was_written:
                 self.undelivered += 1
         self._deliverable.clear()
-        self._buffers.opened.clear()
+        self._buffers.opened.clear()  # the buffer of the decrypted units
         if self.end_to_end.active:
             self.end_to_end.release_buffers()
 
     def _write_segmented(self, tap: Tap, frame: bytearray) -> bool:
-        """Write a UDP superframe that the kernel has refused as single packets. Returns whether that worked.
+        """Split a refused UDP superframe (a GSO packet), and write its packets. Returns whether that worked.
 
         Kernels before 6.2 do not accept UDP superframes (their drivers/net/tun.c lacks ``TUN_F_USO4``).
         """
@@ -377,45 +392,31 @@ class Sleeve:
 
     def _open(self, command: OpenPath) -> None:
         self._close(ClosePath(command.path))
-        known = {path.prefix for path in self._paths.values()}
+        known_prefixes = self._paths.prefixes()
+        path: Path
         if isinstance(command.format, NativePath):
-            native = Native(command.path, command.format, self, self._buffers, self._clock)
-            self._native[native.index] = self._paths[command.path] = native
+            path = Native(command.path, command.format, self, self._buffers, self._clock)
         else:
-            self._paths[command.path] = self._weave.open(command.path, command.format, self)
-        if self._paths[command.path].prefix not in known:  # only a new prefix rewrites the filter
-            self.socket.accept_only({path.prefix for path in self._paths.values()})
+            path = self._weave.open(command.path, command.format, self)
+        self._paths.add(command.path, path)
+        if path.prefix not in known_prefixes:  # only a new prefix rewrites the socket's filter
+            self.socket.accept_only(self._paths.prefixes())
 
     def _close(self, command: ClosePath) -> None:
-        path = self._paths.pop(command.path, None)
-        if path is None:
-            return
-        self._dropped_by_closed_paths += path.count().dropped
-        self._unflushed.discard(path)
-        self._set_neighbour(command.path, None)
-        if isinstance(path, Native):
-            self._native.pop(path.index, None)
-        path.close()
+        path = self._paths.by_id.get(command.path)
+        if path is not None:
+            self._unflushed.discard(path)
+            self._paths.close(command.path)
 
     def _set_target(self, command: UsePath) -> None:
-        path = self._paths.get(command.path)
-        if path is None:
-            return
-        self._unflushed.discard(path)
-        path.set_target(command)
-        self._set_neighbour(command.path, command.short_id)
-
-    def _set_neighbour(self, path: PathId, neighbour: ShortId | None) -> None:
-        """Set the neighbour of a path. Of several paths to one neighbour, the last one set is used."""
-        before = self._neighbour_of.pop(path, None)
-        if before is not None and before != neighbour:
-            self.end_to_end.path_lost(before)
-        if neighbour is not None:
-            self._neighbour_of[path] = neighbour
-        self._by_neighbour = {neighbour: self._paths[path] for path, neighbour in self._neighbour_of.items()}
+        path = self._paths.by_id.get(command.path)
+        if path is not None:
+            self._unflushed.discard(path)
+            path.set_target(command)
+            self._paths.set_neighbour(command.path, command.short_id)
 
     def _send(self, command: SendMessage) -> None:
-        path = self._paths.get(command.path)
+        path = self._paths.by_id.get(command.path)
         if path is not None:
             with self.socket.using_reserve():
                 path.message(command)

@@ -42,6 +42,8 @@ MAX_SEGMENTS = 64
 MAX_BYTES = 65507
 """The kernel's limits for the datagrams and bytes of one GSO buffer."""
 
+_PIECES = 2  # of each datagram in ``send_many``: its header and its body
+
 Buffer = bytes | bytearray | memoryview
 
 
@@ -109,6 +111,7 @@ class UdpSocket:
             if error.errno in _EARLIER_SEND_ERRORS:
                 return None
             raise
+        # ``stride``: the size of each combined datagram, or 0. ``local``: the address at which they arrived.
         stride, local = control_messages.read(tuple(control))
         if name != self._last_name or local != self._source.local:
             self._last_name, self._source = name, source_at(from_socket(name), local)
@@ -130,7 +133,7 @@ class UdpSocket:
 
         ``local``: the source address. If it is "" or this host has lost it, the routing table chooses.
         """
-        if self._sending.waiting:
+        if self._sending.waiting:  # it must not overtake the queued datagrams
             self._sending.flush()
         problem = self._send_now(pieces, endpoint, df, local)
         if problem == errno.EAGAIN and self._backpressure.wait_for_room():
@@ -164,15 +167,16 @@ class UdpSocket:
         so that the receiver also gets it in one read. Datagrams that the kernel refuses are lost.
         """
         if count <= MAX_SEGMENTS and count * length <= MAX_BYTES:
-            self._sending.post(QueuedData(endpoint, pieces, 0, 2 * count, length if count > 1 else 0, local))
+            segment_size = length if count > 1 else 0  # 0: a single datagram needs no GSO
+            self._sending.post(QueuedData(endpoint, pieces, 0, _PIECES * count, segment_size, local))
             return
         limit = min(MAX_SEGMENTS, MAX_BYTES // length)
-        limit = limit // together * together or limit  # whole units, if one fits
+        limit = ((limit // together) * together) or limit  # whole units, if one fits
         for start in range(0, count, limit):
-            some = min(limit, count - start)
-            self._sending.post(
-                QueuedData(endpoint, pieces, 2 * start, 2 * some, length if some > 1 else 0, local)
-            )
+            datagrams = min(limit, count - start)
+            first_piece, piece_count = _PIECES * start, _PIECES * datagrams
+            segment_size = length if datagrams > 1 else 0
+            self._sending.post(QueuedData(endpoint, pieces, first_piece, piece_count, segment_size, local))
 
     def send_alike(self, data: bytes, length: int, endpoint: UdpAddress) -> None:
         """Send datagrams of ``length`` bytes that are stored one after the other; the last may be shorter."""
@@ -180,8 +184,9 @@ class UdpSocket:
         pieces = Vectors([whole[at : at + length] for at in range(0, len(whole), length)])
         limit = min(MAX_SEGMENTS, MAX_BYTES // length)
         for start in range(0, len(pieces.pieces), limit):
-            some = min(limit, len(pieces.pieces) - start)
-            self._sending.post(QueuedData(endpoint, pieces, start, some, length if some > 1 else 0))
+            datagrams = min(limit, len(pieces.pieces) - start)
+            segment_size = length if datagrams > 1 else 0
+            self._sending.post(QueuedData(endpoint, pieces, start, datagrams, segment_size))
         self._sending.flush()
 
     def flush(self) -> None:
@@ -222,12 +227,13 @@ class UdpSocket:
         size = sum(map(len, post.pieces.pieces[post.first : post.first + post.buffer_count]))
         datagrams = -(-size // post.segment_size) if post.segment_size else 1
         lost_source = post.local and problem in _SOURCE_ERRORS
-        if not lost_source and (problem != errno.EIO or datagrams == 1):
+        cannot_split = problem == errno.EIO and datagrams != 1
+        if not (lost_source or cannot_split):
             self.unsent += datagrams
             return
-        each = post.buffer_count // datagrams
-        for first in range(post.first, post.first + post.buffer_count, each):
-            self.send((post.pieces.join(first, each),), post.endpoint, local=post.local)
+        pieces_each = post.buffer_count // datagrams
+        for first in range(post.first, post.first + post.buffer_count, pieces_each):
+            self.send((post.pieces.join(first, pieces_each),), post.endpoint, local=post.local)
 
     def _configure(self) -> None:
         own = self._socket

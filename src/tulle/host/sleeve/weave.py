@@ -132,7 +132,8 @@ class WeaveTraffic:
             self._dropped += 1
             return
         for packet in packets(frame):
-            if not self._queue(packet, src, dst):
+            fits = self._queue(packet, src, dst)
+            if not fits:  # drop the rest of the superframe too
                 return
 
     def alone(self, frame: memoryview) -> None:
@@ -166,7 +167,8 @@ class WeaveTraffic:
             return
         self._received += 1
         frames, rest = decode_frames(contents)
-        self._dropped += rest > 0  # the bytes at the end are not a whole frame
+        if rest > 0:  # the bytes at the end are not a whole frame
+            self._dropped += 1
         # Without encryption, anybody can use the peer's ID, so frames must come from the peer's address.
         trusted = self._is_encrypted or source == self._endpoint
         messages = 0
@@ -184,7 +186,7 @@ class WeaveTraffic:
         """Queue a frame if it fits the path. Returns False if it does not."""
         fitted = fit(packet, self._mtu, self._fragments, name_bytes(dst), self._tentative)
         if fitted.answer is not None:  # an ICMP error for the sender
-            self._outputs.deliver_plain(fitted.answer, src, dst, self._peer)
+            self._outputs.deliver_plain(fitted.answer, src, dst, self._peer)  # the packet's ends, swapped
         if not fitted.frames or len(packet) > MAX_FRAME:
             self._dropped += 1
             return False
