@@ -9,7 +9,10 @@
 Each hello has a random ``conn_id``. The XOR of both, ``conn_uid``, identifies the connection at both ends.
 
 The handshake also reveals two machines with one peer ID, usually because a disk was cloned. The machine with
-the lower *rank* (``moves``) is the clone, and must stop.
+the lower *rank* is the clone, and must stop. The rank comes from the host's *moves* (``mesh.moves``): a host
+has moved if its state is found on another machine. The move is *pending*, and lowers the rank, until a
+link has lasted long enough. Completing it raises the rank. A *move proof* is the signed count of completed
+moves, with which a clone verifies the claim against it.
 """
 
 from collections.abc import Callable, Mapping, Sequence
@@ -97,7 +100,8 @@ class Handshakes:
         if QUERY in received.values and not link.outbound:  # the other end only reads our features
             self._abort(link, "it has read the options of the cluster", now, DialFailure.SILENT)
         else:
-            self._lifecycle.add(link, self._accept(link, received, now).name, now)
+            theirs = self._accept(link, received, now)
+            self._lifecycle.add(link, theirs.name, now)
 
     def unreadable(self, link: Link, error: BadMessage, now: Instant) -> None:
         """Invalid data has arrived instead of a hello, which usually means different passwords."""
@@ -134,19 +138,23 @@ class Handshakes:
         assert old.hello is not None
         assert duplicate.hello is not None
         text = _same_name_text(_host_of(old), _host_of(duplicate), duplicate.peer)
-        if self._problems.note(
+        is_new_problem = self._problems.note(
             ProblemKind.NAMES, text, now.mono, _host_of(old), _host_of(duplicate), shared_id=duplicate.peer
-        ):
+        )
+        if is_new_problem:
             self._emit(Log("warning", text))
         # The move that the old link has announced may have been completed since.
         link_age = now.mono - old.up_since
-        old_moves, new_rank = old.hello.moves.after(link_age, self._moves), duplicate.hello.moves.rank
-        old_loses = old_moves.rank < new_rank and (old_moves.pending or link_age < PROBATION)
-        loser, winner = (old, duplicate.hello) if old_loses else (duplicate, old.hello)
+        old_moves = old.hello.moves.after(link_age, self._moves)
+        new_rank = duplicate.hello.moves.rank
+        is_old_protected = not old_moves.pending and link_age >= PROBATION
+        old_loses = old_moves.rank < new_rank and not is_old_protected
+        loser, winner_hello = (old, duplicate.hello) if old_loses else (duplicate, old.hello)
         is_clone = old_loses or new_rank < old_moves.rank  # otherwise the ranks decide nothing
         dial_target = self._connector.target_of(loser)
-        self.refuse(loser, Unacceptable(f"{CLONE} {winner.move_proof}".rstrip() if is_clone else text), now)
-        if dial_target is not None:
+        reason = f"{CLONE} {winner_hello.move_proof}".rstrip() if is_clone else text
+        self.refuse(loser, Unacceptable(reason), now)
+        if dial_target is not None:  # the machine at that address is not the host with this peer ID
             dial_target.peer = None
 
     def found_clone(self, witness: str, proof: str, now: Instant) -> None:
@@ -157,7 +165,8 @@ class Handshakes:
         higher rank, or has seen such a host. ``proof`` is the move proof of the higher-ranking machine.
         """
         is_in_service = any(now.mono - link.up_since >= IN_SERVICE_AFTER for link in self._links.up.values())
-        if self.update_moves(now).pending or not is_in_service:
+        moves = self.update_moves(now)
+        if moves.pending or not is_in_service:
             self._emit(IsClone(witness, proof))
 
     def update_moves(self, now: Instant) -> Moves:
@@ -209,6 +218,7 @@ class Handshakes:
         link.transports = common_transports(self._config, theirs)
         link.both_trusted = theirs.trusted and self._config.trusts(link.remote[0])
         self._check_expected(link, theirs)
+        # Withdraw this host's earlier problems, which were noted under its host name or only its address.
         self._problems.accepted(_host_of(link), theirs.name)
         self._problems.accepted(link.remote[0], theirs.name)
         return theirs

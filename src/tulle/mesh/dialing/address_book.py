@@ -73,7 +73,9 @@ class AddressBook:
 
     def retire_link(self, peer: PeerName) -> None:
         """A restarted daemon need not restore the link to this peer."""
-        self._is_unsaved |= self.last_links.pop(peer, None) is not None
+        if peer in self.last_links:
+            del self.last_links[peer]
+            self._is_unsaved = True
 
     def note_reported(self, peer: PeerName, dialled: Sequence[Address], guessed: Sequence[Address]) -> None:
         """Add the addresses of the links that other hosts have to this peer.
@@ -128,7 +130,8 @@ class AddressBook:
                 self._is_unsaved = True
         if (excess := len(self.entries) - MAX_PEERS) > 0:
             lost = [peer for peer in self.entries if peer not in present]
-            for peer in sorted(lost, key=self.last_links.__contains__)[:excess]:
+            lost.sort(key=lambda peer: peer in self.last_links)
+            for peer in lost[:excess]:
                 self.remove(peer)
         if self._is_unsaved:
             self._save_at = min(self._save_at, now + SAVE_SECONDS)

@@ -97,7 +97,9 @@ class LinkPlan:
         self._unneeded_since: dict[PeerName, float] = {}  # for the links that this host may close
         # The topology's change counters at the last ``review`` and ``update``; -1 forces a recomputation.
         # ``revision`` counts all changes; ``hosts_revision`` ignores links between other hosts.
-        self._revision_at_review = self._revision_at_update = self._hosts_revision_at_update = -1
+        self._revision_at_review = -1
+        self._revision_at_update = -1
+        self._hosts_revision_at_update = -1
 
     @property
     def is_partial(self) -> bool:
@@ -134,7 +136,8 @@ class LinkPlan:
         self._update_rings(present, now)
         self._update_site()
         self._update_restoring(now)
-        self.reached = frozenset(self._routes.unicast)  # ``unicast_all`` also has links without frames
+        # ``unicast`` has the routes over working links, and ``unicast_all`` the routes over all links.
+        self.reached = frozenset(self._routes.unicast)
         self.lost = set(filter(self._is_worth_searching, self._book.searchable_hosts() - self.reached))
         # The site's ring is no substitute for links to the rest of the cluster.
         site_only = self._site_neighbours - self._rings.get(self._config.name, frozenset())
@@ -151,12 +154,16 @@ class LinkPlan:
         since = {host: self._absent_since.get(host, now) for host in absent[:MAX_PEERS]}
         self._absent_since = {host: at for host, at in since.items() if now < at + SEARCH}
         still_unseen = self._book.entries.keys() - present
-        self._awaited &= still_unseen if now < self._startup_end else set()
+        if now < self._startup_end:
+            self._awaited &= still_unseen
+        else:
+            self._awaited.clear()
         self._hosts = present | self._absent_since.keys() | self._awaited
         if len(self._hosts) <= self._config.full_mesh_limit:
             self._rings = {}
         elif self._rings.keys() != self._hosts:
-            self._rings, self._revision_at_review = ring_neighbours(self._hosts), -1
+            self._rings = ring_neighbours(self._hosts)
+            self._revision_at_review = -1  # ``off_rings`` depends on the rings
 
     def _update_site(self) -> None:
         me = self._config.name
@@ -184,6 +191,7 @@ class LinkPlan:
         description = self._topology.peers.get(host)
         if description is None:
             return True
+        # The links without frames at each end. Our stale links are failing altogether, and do not count.
         theirs = sum(not connection.established for connection in description.connections)
         ours = sum(link.state is LinkState.PENDING and not link.stale for link in self._links.up.values())
         return host not in self._topology.placeholders and max(theirs, ours) < MAX_FALLBACK_LINKS
@@ -203,7 +211,8 @@ class LinkPlan:
             self._revision_at_review = self._topology.revision
             self.off_rings = self._topology.peers.keys() - self._reached_over_rings()
         has_changed = self._revision_at_update != self._topology.revision or before != self.off_rings
-        return self._expire(now) or has_changed
+        has_expired = self._expire(now)
+        return has_expired or has_changed
 
     def _expire(self, now: float) -> bool:
         """Forget old traffic. Returns whether there was any, or an absent host's time on the rings is
@@ -212,7 +221,8 @@ class LinkPlan:
         idle = [host for host, at in self._traffic_at.items() if now >= at + keep]
         for host in idle:
             del self._traffic_at[host]
-        return bool(idle) or now >= min(self._absent_since.values(), default=math.inf) + SEARCH
+        first_absence = min(self._absent_since.values(), default=math.inf)
+        return bool(idle) or now >= first_absence + SEARCH
 
     def forget(self, host: PeerName) -> None:
         """Take a removed host off the rings at the next ``update``, instead of keeping its place."""
@@ -239,7 +249,9 @@ class LinkPlan:
             return Need.LINK
         if host in self.lost:
             return Need.SEARCH
-        return Need.FALLBACK if self._lacks_links or not is_reachable else Need.NONE
+        if self._lacks_links or not is_reachable:
+            return Need.FALLBACK
+        return Need.NONE
 
     def near(self) -> Set[PeerName]:
         """The hosts that the search dials first: the hosts of our site, and the hosts with recent traffic."""
@@ -256,7 +268,7 @@ class LinkPlan:
         and then decides itself when to close it. No link is closed while hosts are awaited: our rings include
         them, but the other hosts' rings may not.
         """
-        self._unneeded_since = {
+        self._unneeded_since = {  # a peer that does not support a partial mesh would only dial again
             host: self._unneeded_since.get(host, now)
             for host, link in self._links.up.items()
             if link.outbound and link.hello and link.hello.partial_mesh and self.need(host) is Need.NONE
@@ -269,13 +281,14 @@ class LinkPlan:
         return [self._links.up[host] for host in sorted(replaceable)]
 
     def _has_enough_ring_links(self, host: PeerName) -> bool:
+        """Whether the host has enough working links to its ring neighbours to do without its other links."""
         working = self._topology.graph.mutual_neighbours(host).intersection(self._rings.get(host, ()))
         return len(working) >= MIN_WORKING_LINKS
 
     def _reached_over_rings(self) -> set[PeerName]:
         """The hosts that a chain of working ring links connects to this host."""
         reached, frontier = {self._config.name}, [self._config.name]
-        for host in frontier:
+        for host in frontier:  # a breadth-first search: the list grows during the loop
             for other in self._rings.get(host, ()):
                 if other not in reached and self._topology.graph.is_mutual(host, other):
                     reached.add(other)

@@ -68,10 +68,11 @@ class Search:
         self._lost_at: dict[PeerName | None, float] = {}  # since when each host is lost
         self._last_loss = -math.inf  # the latest of these times
         self._reached: Set[PeerName] = frozenset()
-        self._jitter = self._sweep_delay = 0.0
+        self._jitter = 0.0  # from 0 to 1; drawn again when the first host is lost
+        self._sweep_delay = 0.0  # seconds from the loss of a host to its sweep
         self._sweep_limit = TokenBucket(SWEEP_BURST, SWEEP_PER_SECOND)
-        self._retry_at, self._fallback_at = -math.inf, math.inf
-        """The earliest times of the next dial outside of a sweep, and of the first fallback dial."""
+        self._retry_at = -math.inf  # the earliest time of the next dial outside of a sweep
+        self._fallback_at = math.inf  # the earliest time of the first fallback dial
 
     def update(self, lost: Set[PeerName], reached: Set[PeerName], needs_fallbacks: bool, now: float) -> None:
         """Set the lost and the reached hosts, and compute the delay of the sweep from their ratio."""
@@ -123,7 +124,8 @@ class Search:
             key=lambda target: (target.peer not in near, not is_promising(target), self._distance(target)),
         )
         chosen = [target for target in unswept[:SWEEP_BURST] if self._sweep_limit.take(now)]
-        if retries := [target for target in due if not self._is_unswept(target)]:
+        retries = [target for target in due if not self._is_unswept(target)]
+        if retries:  # phase 2: one of them gets its turn
             chosen.append(min(retries, key=lambda target: self._turn(target, is_promising(target))))
             interval = RETRY_ROUND / max(len(self._lost_at), 1)
             self._retry_at = now + min(max(interval, MIN_RETRY_INTERVAL), RETRY_INTERVAL)

@@ -2,6 +2,10 @@
 
 The ``connector`` reports these events, and the handshake records its own result in the target. The other
 modules only read targets.
+
+A target is ``busy`` while it has a dial or a connection, and is otherwise dialled when it is ``due``. Its
+``peer`` is the host that is believed to be at the address. Its ``expected_peer`` is the host that is looked
+for there, or None at a configured address, where any host is accepted.
 """
 
 import math
@@ -128,11 +132,12 @@ class TargetStates:
             self._restore_ipv4_head_start(link.peer)
         if (target := self.target_of(link)) is None:
             return
-        if was_up and link.is_translated and reason is not Planned.IDLE:
+        crosses_nat = link.is_translated
+        if was_up and crosses_nat and reason is not Planned.IDLE:
             target.eager_until = now.mono + ABSENCE  # no backoff: a NAT router may be restarting
         if target.link is not link:
             return  # not the address's current connection
-        if isinstance(reason, Planned):
+        if isinstance(reason, Planned):  # it was closed as idle or as a duplicate, which is not a failure
             target.superseded(self._rng, now.mono)
         elif was_up:
             target.lost(reason, failure, link.up_since, self._rng, now.mono)

@@ -15,6 +15,9 @@ The code uses these types and terms:
   ``expected_peer`` is the host that is looked for there, and its ``peer`` the host believed to be there.
 - ``links.up`` has all links, and ``links.not_stale`` the peers whose link works.
 - The *search* dials hosts that frames no longer reach, whether or not the plan has a link to them.
+- A *fallback* is a dial outside the plan, because too few links work or they miss a host. The search paces
+  these dials too.
+- An ``Address`` is an IP address and a port, so ``address[0]`` is the IP address.
 """
 
 from collections.abc import Mapping, Set
@@ -94,16 +97,18 @@ class TargetTable:
         peer = self.expected_peer(address)
         known = [at for at, target in self.by_address.items() if peer is not None and target.peer == peer]
         for configured in self._configured:
-            if configured.hosts == 1 and address in (named := self._configured.addresses_of(configured)):
-                known += [at for at in named if at in self.by_address]
+            if configured.hosts == 1:  # all addresses of this DNS name belong to one host
+                resolved = self._configured.addresses_of(configured)
+                if address in resolved:
+                    known += [at for at in resolved if at in self.by_address]
         return [at for at in known if is_ipv6(at[0]) != is_ipv6(address[0])]
 
     def is_overtaken(self, target: DialTarget) -> bool:
         """Whether a connection to the same host over the other IP version was faster."""
         links = (self.by_address[other].link for other in self.other_family_addresses(target.address))
-        return not self._is_preferred_to_link(target.address, target.peer) and any(
-            link is not None and not link.stale for link in links
-        )
+        if self._is_preferred_to_link(target.address, target.peer):  # it should replace that connection
+            return False
+        return any(link is not None and not link.stale for link in links)
 
     def ipv4_targets_to_try_first(self, target: DialTarget) -> list[DialTarget]:
         """A dial to this target has connected. If it is IPv6, return the host's IPv4 targets to try instead.
@@ -111,7 +116,8 @@ class TargetTable:
         The result is empty if the connection should be kept, for example because IPv4 has already had its
         chance.
         """
-        if not is_ipv6(target.address[0]) or target.yielded_at is not None:
+        ipv4_had_chance = target.yielded_at is not None
+        if not is_ipv6(target.address[0]) or ipv4_had_chance:
             return []
         if target.peer in self._links.not_stale:  # the operator prefers this address to the link's
             return []
@@ -160,7 +166,8 @@ class TargetTable:
         # ``restoring``: the previous daemon's neighbours, which are expected during the startup.
         if peer in self._topology.peers or peer in self._plan.restoring:
             return True
-        return self._plan.was_recently_lost(peer) and target.failure is not DialFailure.CLOSED
+        has_no_daemon = target.failure is DialFailure.CLOSED  # the host is up, but its port is closed
+        return self._plan.was_recently_lost(peer) and not has_no_daemon
 
     def spare_addresses(self) -> set[Address]:
         """The addresses that need no dial, because their hosts are connected at another address."""
@@ -198,8 +205,11 @@ class TargetTable:
         if target.peer is None:
             return Need.LINK
         need = self.need_of_host(target.peer)
-        if target.is_yielding and need is not Need.NONE:  # it only waits for IPv4, not for another turn
+        # A yielding target is an IPv6 address that has connected, but was closed to let IPv4 try first. It
+        # should not wait until the search chooses it again.
+        if target.is_yielding and need is not Need.NONE:
             return Need.LINK
+        # The search would only dial the host now and then, but the plan wants a link to it.
         is_planned = need in (Need.SEARCH, Need.FALLBACK) and self._plan.wants_link(target.peer)
         return Need.LINK if is_planned and self.is_configured(target.address) else need
 
@@ -281,14 +291,18 @@ class TargetTable:
     def outranks_own_link(self, address: Address) -> bool:
         """Whether a link uses this address with an outdated preference, and no dial is replacing it yet."""
         target, link = self.by_address[address], self.link_at(address)
-        if link is None or link.remote[0] != address[0] or (target.busy and target.link is not link):
+        if link is None or link.remote[0] != address[0]:
+            return False
+        is_being_replaced = target.busy and target.link is not link
+        if is_being_replaced:
             return False
         return self.preference(address) > MIN_CONFIGURED_PREFERENCE and self._outranks(address, link)
 
     def _may_reach(self, configured: ConfiguredTarget, peer: PeerName) -> bool:
         """Whether a configured target may reach this peer: it is known to, or it is unknown who is there."""
         hosts = [self._hosts_at(address) for address in self._configured.addresses_of(configured)]
-        return not hosts or any(not known or peer in known for known in hosts)
+        is_unresolved = not hosts
+        return is_unresolved or any(not known or peer in known for known in hosts)
 
     def _hosts_at(self, address: Address) -> list[PeerName]:
         """The hosts that are known to be at an address.

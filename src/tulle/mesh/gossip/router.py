@@ -106,9 +106,8 @@ class GossipRouter:
         self.stalls = self._anti_entropy.stalls  # finds neighbours with which gossip is stuck
         self._state_sizes: dict[str, int] = {}  # the bytes of each channel's complete state
         self._period_at: float | None = None  # the next periodic round; None before the first tick
-        self._compare_at = self._compare_by = math.inf
-        """When to compare digests. Each topology change postpones ``_compare_at``. In a partial mesh,
-        ``_compare_by`` forces a comparison even if the changes go on."""
+        self._compare_at = math.inf  # when to compare digests; each topology change postpones it
+        self._compare_by = math.inf  # in a partial mesh: when to compare them even if the changes go on
 
     def add_channel(self, channel: Channel) -> None:
         """Add a channel. Raises ValueError if its name is taken."""
@@ -152,7 +151,8 @@ class GossipRouter:
             self._drop_bad(link, message, error, now)
             return
         self._after_merge(link, message, merged, now)
-        if self._duplicates.accept(message.src, link.peer, self._links.up, now.mono):
+        is_usual_neighbour = self._duplicates.accept(message.src, link.peer, self._links.up, now.mono)
+        if is_usual_neighbour:  # for this source
             self._broadcast(channel.name, message.src, merged.received, skip=link.peer)
             if merged.fresh and not self._coalescing.is_bulky(channel.name):
                 self._add_backup_copies(channel.name, merged.fresh, message.src, link.peer, now)
@@ -259,7 +259,7 @@ class GossipRouter:
         self.stalls.tick(now.mono)
         if now.mono >= min(self._compare_at, self._compare_by):
             self._compare_by = math.inf
-            if now.mono >= self._compare_at:
+            if now.mono >= self._compare_at:  # otherwise ``_compare_by`` has forced it: compare again later
                 self._compare_at = math.inf
             partners = self._digest_partners()
             for name in self._channels:

@@ -17,7 +17,8 @@ set of its former neighbours. It is a *leaf* in the trees of other sources, and 
 neighbours.
 
 Private methods identify a peer by its bit position, and a set of peers is an integer: ``a & ~b`` is a
-difference, and ``bits`` lists the members. ``_edges[peer]`` is the set of that peer's neighbours.
+difference, and ``bits`` lists the members. ``1 << peer`` is the set of only that peer, and
+``_edges[peer]`` is the set of its neighbours.
 """
 
 from collections import defaultdict
@@ -93,8 +94,9 @@ class BroadcastTrees:
         if me is None:
             return NOT_IN_TREE
         for reached in self._search(self._mask(start)):
-            if reached >> me & 1:
-                level, farther = reached & ~nearer, self._edges[me] & ~reached
+            if reached & (1 << me):
+                level = reached & ~nearer  # the peers at our distance from the source
+                farther = self._edges[me] & ~reached  # our neighbours one hop farther, and possible children
                 parent = self._lowest(nearer & self._edges[me]) if nearer else None
                 rivals = level & self._lower  # as near to the source as we are, and preferred as parents
                 children = (self._names[peer] for peer in bits(farther) if not self._edges[peer] & rivals)
@@ -127,7 +129,7 @@ class BroadcastTrees:
         chosen, names = self._mask(among), self._names
         behind: dict[PeerName, dict[PeerName, list[PeerName]]] = defaultdict(lambda: defaultdict(list))
         for peer, by_child in self._sources_through_children(chosen).items():
-            if chosen >> peer & 1:
+            if chosen & (1 << peer):
                 for child, sources in by_child.items():
                     for source in bits(sources):
                         behind[names[source]][names[child]].append(names[peer])
@@ -143,12 +145,13 @@ class BroadcastTrees:
 
         Each leaf is given as the set of its neighbours.
         """
-        parents: dict[int, int] = defaultdict(int)
+        parents: dict[int, int] = defaultdict(int)  # the sources for which each peer is a leaf's parent
         for neighbours in {self._mask(neighbours) for neighbours in leaves}:
             for peer, sources in self._parents_of_leaf(neighbours).items():
                 parents[peer] |= sources
         by_source: dict[PeerName, set[PeerName]] = defaultdict(set)
-        for peer, by_child in self._sources_through_children(sum(1 << peer for peer in parents)).items():
+        all_parents = sum(1 << peer for peer in parents)
+        for peer, by_child in self._sources_through_children(all_parents).items():
             for child, sources in by_child.items():
                 for source in bits(sources & parents.get(peer, 0)):
                     by_source[self._names[source]].add(self._names[child])
@@ -163,11 +166,13 @@ class BroadcastTrees:
         unassigned = self._reachable & ~without
         candidates = sorted(bits(neighbours), key=self._names.__getitem__) if unassigned else []
         by_parent: dict[int, int] = defaultdict(int)
-        for reach in self._within if candidates else ():
+        if not candidates:
+            return by_parent
+        for reach in self._within:
             for peer in candidates:
                 if sources := reach[peer] & unassigned:
                     by_parent[peer] |= sources
-                    unassigned ^= sources
+                    unassigned ^= sources  # removes them
         return by_parent
 
     @cached_property
@@ -178,8 +183,8 @@ class BroadcastTrees:
         by_child = {}
         for child in bits(self._edges[self._me]):
             # Sources that are the child's neighbours send to it themselves.
-            parents = self._parents_of_leaf(self._edges[child], without=self._edges[child] | 1 << child)
-            by_child[child] = 1 << self._me | parents.get(self._me, 0)
+            parents = self._parents_of_leaf(self._edges[child], without=self._edges[child] | (1 << child))
+            by_child[child] = (1 << self._me) | parents.get(self._me, 0)
         return by_child
 
     def _sources_through_children(self, among: int) -> dict[int, dict[int, int]]:
@@ -190,12 +195,13 @@ class BroadcastTrees:
         entry follows from the entries of its parents, so the nearest peers are computed first.
         """
         by_peer: dict[int, dict[int, int]] = {}
-        for distance, level in enumerate(self._on_paths_to(among)):
+        for distance, level in enumerate(self._on_paths_to(among), start=1):
             for peer in bits(level):
-                if distance:  # 0 is the level of our own neighbours
-                    by_child = self._combine_parents(peer, by_peer)
+                if distance == 1:  # our own neighbour: the only child through which it is reached is itself
+                    sources = self._sources_by_child.get(peer, 0)
+                    by_child = {peer: sources} if sources else {}
                 else:
-                    by_child = {peer: sources} if (sources := self._sources_by_child.get(peer, 0)) else {}
+                    by_child = self._combine_parents(peer, by_peer)
                 if by_child:
                     by_peer[peer] = by_child
         return by_peer
@@ -207,7 +213,8 @@ class BroadcastTrees:
         # in ``behind``: the peers of the next farther level that are on a path.
         paths, behind = [], 0
         for nearer, farther in reversed(list(pairwise(reached))):
-            behind = farther & ~nearer & (among | _union(self._edges, behind))
+            level = farther & ~nearer
+            behind = level & (among | _union(self._edges, behind))
             paths.append(behind)
         return paths[::-1]
 
@@ -228,7 +235,7 @@ class BroadcastTrees:
             for reach in self._within:
                 nearer |= reach[parent] & ~reach[peer]
             nearer &= unassigned
-            unassigned ^= nearer
+            unassigned ^= nearer  # removes them
             for child, sources in by_peer.get(parent, {}).items():
                 if sources & nearer:
                     by_child[child] |= sources & nearer
@@ -265,9 +272,10 @@ def _within(edges: list[int]) -> list[list[int]]:
     nothing changes. A peer that has reached all ``connected`` peers is skipped, which makes a full mesh
     cheap.
     """
-    connected = _union(edges, (1 << len(edges)) - 1)
+    all_peers = (1 << len(edges)) - 1
+    connected = _union(edges, all_peers)  # the peers that have any neighbour
     adjacent = [
-        _adjacent(neighbours) if neighbours | 1 << peer != connected else []
+        _adjacent(neighbours) if (neighbours | (1 << peer)) != connected else []
         for peer, neighbours in enumerate(edges)
     ]
     within = [[1 << peer for peer in range(len(edges))]]

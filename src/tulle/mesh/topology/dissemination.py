@@ -21,6 +21,9 @@ would be outdated on arrival. ``release`` queues them later.
 
 When a link fails or ends, the descriptions that may have been lost on it are sent again. To find them,
 ``_sources`` records from which neighbour and when each description came.
+
+A set of peer IDs (``names``) stands for these peers' descriptions. ``Fanout.not_neighbours_of(peer, names)``
+removes the descriptions that ``peer`` gets from their own authors, because it has a link to them.
 """
 
 import math
@@ -121,6 +124,7 @@ class TopologyGossip:
         for neighbour in list(self._held):
             self.release(neighbour)
         self._receipts.neighbour_up(peer)
+        # Which pending changes the peer needs depends on the neighbour that has sent each of them to us.
         pending = set().union(*self._pending.values())
         senders = set(map(self._sources.sender, pending))
         senders_to_forward = {sender for sender in senders if self._fanout.must_tell(peer, sender)}
@@ -166,12 +170,14 @@ class TopologyGossip:
         failed = failed_links(before, after)
         for ends in failed:
             self._fanout.link_failed(*ends)
-        linked_ends = self._links.natives().intersection(chain(*failed)) if failed else set()
+        all_ends = chain.from_iterable(failed)  # each failed link is a pair of peers
+        linked_ends = self._links.natives().intersection(all_ends) if failed else set()
         for end in sorted(linked_ends):
             recent = self._sources.since(now.mono - IN_FLIGHT_SECONDS) - {end}
             if lacking := self._receipts.missing(end, self._fanout.not_neighbours_of(end, recent)):
                 self._schedule(end, lacking, now)
-        if self.link_failures.is_urgent(before, after, now.mono) and self._pending:
+        is_urgent = self.link_failures.is_urgent(before, after, now.mono)  # also records the failure
+        if is_urgent and self._pending:
             soon = max(now.mono + FIRST_DELAY_SECONDS, self._sent_at + URGENT_INTERVAL_SECONDS)
             self._send_at = min(self._send_at, soon)
 
@@ -185,7 +191,8 @@ class TopologyGossip:
             self._sources.set(name, sender.peer, now.mono)
             previous = before[name]
             if previous is not None:
-                self._resend(name, previous.neighbours - self._topology.peers[name].neighbours, now)
+                lost_neighbours = previous.neighbours - self._topology.peers[name].neighbours
+                self._resend(name, lost_neighbours, now)
         self._update_receipts(sender, peers, now)
         if merge.fresh:
             self._schedule_for_all(merge.fresh, sender.peer, now)
@@ -264,7 +271,8 @@ class TopologyGossip:
 
     def tick(self, now: Instant) -> None:
         """Queue the scheduled descriptions, and do everything else that is due."""
-        if self._corrections.tick(now.mono):
+        is_correction_due = self._corrections.tick(now.mono)
+        if is_correction_due:
             self.changed((self._topology.me.name,), now)
         self._missing_peers.tick(now.mono)
         if now.mono < self._send_at:
@@ -352,13 +360,17 @@ class TopologyGossip:
         This can also withdraw a receipt, because the sender may have removed a peer since we sent its
         description.
         """
-        known, recent, same = self._topology.peers, now.mono - IN_FLIGHT_SECONDS, []
+        known, recent = self._topology.peers, now.mono - IN_FLIGHT_SECONDS
+        same: list[PeerName] = []
         for theirs in received:
             if (ours := known.get(theirs.name)) is None:
                 continue
             if (theirs.version, theirs.uid) == (ours.version, ours.uid):
                 same.append(ours.name)
-            elif ours.uid != theirs.uid or not self._sources.is_newer_than(ours.name, recent):
+                continue
+            # If ours is only a recent version from the same run, it may still be on its way to the sender.
+            may_be_in_flight = ours.uid == theirs.uid and self._sources.is_newer_than(ours.name, recent)
+            if not may_be_in_flight:
                 self._receipts.remove(sender.peer, ours.name)
         self._receipts.add(sender.peer, same)
 

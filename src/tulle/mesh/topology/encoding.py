@@ -184,8 +184,8 @@ def _write(peer: PeerSummary) -> bytes:
 
 
 def _name_and_flags(connection: ConnectionSummary) -> int:
-    flags = _OUTBOUND * connection.outbound | _ESTABLISHED * connection.established
-    return connection.name << 16 | flags
+    flags = (_OUTBOUND if connection.outbound else 0) | (_ESTABLISHED if connection.established else 0)
+    return (connection.name << 16) | flags
 
 
 @lru_cache(maxsize=_CACHE_SIZE)

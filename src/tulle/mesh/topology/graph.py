@@ -15,7 +15,7 @@ from tulle.mesh.peer_summary import PeerSummary
 from tulle.mesh.peername import UNKNOWN_PEER, PeerName
 
 _FEW = 12  # up to this many ones, ``bits`` extracts them one by one
-_IN_BYTE = [tuple(bit for bit in range(8) if byte >> bit & 1) for byte in range(256)]
+_IN_BYTE = [tuple(bit for bit in range(8) if byte & (1 << bit)) for byte in range(256)]
 """The positions of the ones in each byte."""
 
 
@@ -30,7 +30,7 @@ def bits(mask: int) -> list[int]:
         return [8 * index + bit for index, octet in enumerate(octets) for bit in _IN_BYTE[octet]]
     positions = []
     while mask:
-        low = mask & -mask
+        low = mask & -mask  # only the lowest one
         positions.append(low.bit_length() - 1)
         mask ^= low
     return positions
@@ -80,7 +80,7 @@ class Graph:
     def is_mutual(self, name: PeerName, other: PeerName) -> bool:
         """Whether a connection between these peers carries frames."""
         bit, other_bit = self._bit.get(name), self._bit.get(other)
-        return bit is not None and other_bit is not None and bool(self.mutual[bit] >> other_bit & 1)
+        return bit is not None and other_bit is not None and bool((self.mutual[bit] >> other_bit) & 1)
 
     def is_contradicted(self, name: PeerName) -> bool:
         """Whether this peer reports a connection as established, and the other end does not."""
@@ -145,7 +145,8 @@ class Graph:
             here = frontier.pop()
             for bit in bits(self.listed[here] & ~reached):
                 direct = here == start and bit == goal
-                if direct or not self.listed[bit] >> here & 1:
+                is_listed_back = (self.listed[bit] >> here) & 1
+                if direct or not is_listed_back:
                     continue
                 if bit == goal:
                     return True
@@ -171,13 +172,16 @@ class Graph:
 
     def _set(self, own_bit: int, listed: int, established: int) -> None:
         """Replace the bit sets of one peer, and update ``mutual`` at both ends of each changed connection."""
-        self.generation += listed != self.listed[own_bit]
+        if listed != self.listed[own_bit]:
+            self.generation += 1
         changed = established ^ self._established[own_bit]
-        self.claims_generation += bool(changed)
+        if changed:
+            self.claims_generation += 1
         self.listed[own_bit] = listed
         self._established[own_bit] = established
         for other in bits(changed):
-            if not self._established[other] >> own_bit & 1:  # not mutual, neither before nor now
+            other_end_agrees = (self._established[other] >> own_bit) & 1
+            if not other_end_agrees:  # not mutual, neither before nor now
                 continue
             self.mutual_generation += 1
             self.mutual[own_bit] ^= 1 << other

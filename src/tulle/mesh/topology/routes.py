@@ -95,8 +95,9 @@ class Routes:
         if start is None or avoided is None:
             return set()
         neighbours = graph.mutual[avoided]
-        level, reached = 1 << start, 1 << start | 1 << avoided
-        while level and neighbours & ~reached:
+        level = 1 << start
+        reached = level | (1 << avoided)  # the search never enters a peer that counts as reached
+        while level and (neighbours & ~reached):
             level = reduce(or_, map(graph.mutual.__getitem__, bits(level))) & ~reached
             reached |= level
         return {graph.names[bit] for bit in bits(neighbours & reached)}
@@ -132,7 +133,7 @@ class Routes:
         for bit, new_peers, _ in _expand(self._graph, edges, start):
             if not new_peers:
                 continue
-            via = hops.get(names[bit])
+            via = hops.get(names[bit])  # None for this host, whose neighbours are their own next hops
             for other in bits(new_peers):
                 hops[names[other]] = names[other] if via is None else via
         return hops
@@ -147,7 +148,7 @@ class Routes:
             if bit == me:
                 return tuple(sorted(graph.names[child] for child in bits(new_peers)))
             # Stop early if other peers have already reached all our neighbours, so that we get no children.
-            if reached >> me & 1 and not graph.listed[me] & ~reached:
+            if (reached >> me) & 1 and not (graph.listed[me] & ~reached):
                 return ()
         return ()
 

@@ -58,7 +58,7 @@ def supersedes(theirs: PeerSummary, ours: PeerSummary) -> bool:
 
 def placeholder(name: PeerName) -> PeerSummary:
     """The empty description of a peer of which only the ID is known."""
-    return PeerSummary(name, "", 0, 0, None, ())
+    return PeerSummary(name, nickname="", uid=0, version=0, short_id=None, connections=())
 
 
 def is_placeholder(peer: PeerSummary) -> bool:

@@ -96,7 +96,7 @@ def write_uint(out: bytearray, value: int) -> None:
 
 def write_int(out: bytearray, value: int) -> None:
     """The sign goes to the lowest bit, so that small negative numbers are short too."""
-    write_uint(out, ~value << 1 | 1 if value < 0 else value << 1)
+    write_uint(out, ((~value << 1) | 1) if value < 0 else (value << 1))
 
 
 def _write_bool(out: bytearray, value: bool) -> None:
@@ -163,7 +163,7 @@ def _struct_writer(struct: Struct) -> Write:
             elif item is None:
                 if omitted == _OMIT_NONE:
                     continue
-                item = {}
+                item = {}  # a missing struct is sent as an empty one
             out.append(number - previous)  # gob numbers a field relative to the one before
             previous = number
             write_field(out, item)
@@ -221,7 +221,7 @@ def _definitions(seen: tuple[Plain, ...], new: Plain) -> bytes:
             return
         done.add(kind)
         message = bytearray()
-        write_int(message, -numbers[kind])
+        write_int(message, -numbers[kind])  # a negative number marks a definition
         _writer(WIRE)(message, describe(kind, numbers))
         write_uint(out, len(message))
         out.extend(message)

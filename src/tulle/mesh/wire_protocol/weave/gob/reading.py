@@ -70,8 +70,9 @@ def read_uint(data: bytes, at: int) -> tuple[int, int]:
     first = data[at]
     if first < 128:
         return first, at + 1
-    end = at + 257 - first
-    if first < 248:
+    size = 256 - first
+    end = at + 1 + size
+    if size > 8:
         raise BadMessage("a number has more than 64 bits")
     if end > len(data):
         raise BadMessage(_TRUNCATED)
@@ -183,18 +184,18 @@ def _struct_reader(kind: Struct, definition: SentStruct, sent: Mapping[int, Sent
 
     def read(data: bytes, at: int) -> tuple[dict[str, Any], int]:
         values = defaults.copy()
-        number = -1
+        field_number = -1
         while True:
             step = data[at]  # the distance to the next field's number; 0 ends the struct
             at += 1
             if step == 0:
                 break
-            if step >= 128:
+            if step >= 128:  # rarely, it takes several bytes
                 step, at = read_uint(data, at - 1)
-            number += step
-            if number >= count or step == 0:
+            field_number += step
+            if field_number >= count or step == 0:
                 raise BadMessage(f"a value of {kind.name} has a field that its definition lacks")
-            name, read_field = fields[number]
+            name, read_field = fields[field_number]  # no name: only the sender has this field
             value, at = read_field(data, at)
             if name is not None:
                 values[name] = value
@@ -249,7 +250,7 @@ def _skip(number: int, sent: Mapping[int, Sent], data: bytes, at: int, depth: in
         raise BadMessage("a value is nested too deeply")
     if number in (BOOL.wire_id, INT.wire_id, UINT.wire_id, FLOAT_ID):
         return read_uint(data, at)[1]
-    if number == COMPLEX_ID:
+    if number == COMPLEX_ID:  # two floats
         return read_uint(data, read_uint(data, at)[1])[1]
     definition = sent.get(number)
     if number in (BYTES.wire_id, STRING.wire_id) or isinstance(definition, SentOpaque):
@@ -275,12 +276,13 @@ def _skip_each(numbers: tuple[int, ...], sent: Mapping[int, Sent], data: bytes, 
 def _skip_struct(
     fields: tuple[tuple[str, int], ...], sent: Mapping[int, Sent], data: bytes, at: int, depth: int
 ) -> int:
-    number = -1
+    field_number = -1
     while True:
         step, at = read_uint(data, at)
         if step == 0:
             return at
-        number += step
-        if number >= len(fields):
+        field_number += step
+        if field_number >= len(fields):
             raise BadMessage("a value has a field that its definition lacks")
-        at = _skip(fields[number][1], sent, data, at, depth - 1)
+        _, type_number = fields[field_number]
+        at = _skip(type_number, sent, data, at, depth - 1)
