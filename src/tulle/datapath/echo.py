@@ -47,7 +47,7 @@ _MAX_EXPIRED = 64  # the limit for ``EchoMonitor._expired``
 _FULL_SIZE, _SMALL_SIZE = True, False
 _MAGIC = 0x74756C65
 _REQUEST, _ANSWER = 1, 2
-_ECHO = struct.Struct(">IBBHQQ")
+_ECHO = struct.Struct(">IBBHQQ")  # magic number, request or answer, a zero byte, size, uid, sequence
 SMALL = ETHERNET_HEADER + _ECHO.size  # bytes of a small probe
 
 
@@ -145,10 +145,15 @@ class EchoMonitor:
         self._expire_probes(now)
         # A path that is down gets enough full-size probes to come up in one round if it is likely to work.
         # Otherwise it gets one, and a small probe that shows whether the size is the obstacle.
-        likely_works = self._quick_retries or not self._consecutive_losses
-        while_down = [_FULL_SIZE] * BACK_AFTER if likely_works else [_FULL_SIZE, _SMALL_SIZE]
+        likely_works = self._quick_retries > 0 or not self.unanswered
+        if self.healthy:
+            sizes = [_FULL_SIZE]
+        elif likely_works:
+            sizes = [_FULL_SIZE] * BACK_AFTER
+        else:
+            sizes = [_FULL_SIZE, _SMALL_SIZE]
         self._quick_retries = max(0, self._quick_retries - 1)
-        asked = [self._send(full, now) for full in ([_FULL_SIZE] if self.healthy else while_down)]
+        asked = [self._send(full, now) for full in sizes]
         self._probed_at = now
         self.next_probe = self._schedule(now)
         return asked
@@ -180,7 +185,8 @@ class EchoMonitor:
         """Update the round-trip time, the timeouts and the loss rate with the reply to a full-size probe."""
         age = min(now - self._answered_at, 2 * self._interval)  # weights the reply in the moving averages
         self._answered_at = now
-        self._times.add(now - probe.sent, age, is_exact=now <= self.next_probe + _MAX_DELAY)
+        is_daemon_on_time = now <= self.next_probe + _MAX_DELAY  # or else the reply may have waited for us
+        self._times.add(now - probe.sent, age, is_exact=is_daemon_on_time)
         if was_counted_lost:  # what has delayed this reply also delays the replies to the open probes
             for other in self._waiting.values():
                 other.expires_at = max(other.expires_at, other.sent + self.timeout())
@@ -211,7 +217,7 @@ class EchoMonitor:
     def check_now(self, now: float) -> None:
         """Probe immediately, as if a reply were missing, because something else indicates a failure."""
         if not self.is_suspect:
-            self._suspected = self.healthy
+            self._suspected = self.healthy  # a path that is down cannot become suspect
             self.next_probe = min(self.next_probe, now)
 
     def drop_extra_timeout(self) -> None:
@@ -261,7 +267,9 @@ class EchoMonitor:
         self._next_regular = self._host_schedule.next_round(now + self._interval - INTERVAL / 2)
         if not self.healthy:
             return self._schedule_retry(now)
-        return now + self.timeout() / PROBES_PER_TIMEOUT if self.is_suspect else self._next_check()
+        if self.is_suspect:
+            return now + self.timeout() / PROBES_PER_TIMEOUT
+        return self._next_check()
 
     def _schedule_retry(self, now: float) -> float:
         """When to probe a path that is down. The host has two budgets for the retries of all its paths:
@@ -299,7 +307,7 @@ class EchoMonitor:
             if number > self._last_answered:
                 self._consecutive_losses += 1
                 self._consecutive_answers = 0
-        for number in list(self._expired)[:-_MAX_EXPIRED]:
+        for number in list(self._expired)[:-_MAX_EXPIRED]:  # forget the oldest
             del self._expired[number]
         if self.healthy and self._consecutive_losses >= LOST_AFTER:
             self.healthy = False
@@ -312,7 +320,8 @@ class EchoMonitor:
         """
         for probe in self._waiting.values():
             if not probe.was_extended:
-                probe.expires_at, probe.was_extended = max(probe.expires_at, now + self.timeout()), True
+                probe.expires_at = max(probe.expires_at, now + self.timeout())
+                probe.was_extended = True
 
     def timeout(self) -> float:
         """Seconds that a reply may take."""

@@ -146,25 +146,31 @@ class Forwarding:
         return self.tables
 
     def _compute(self, view: MeshView, now: Instant) -> None:
+        """The four steps in the module's docstring."""
         reachable = frozenset(view.routes.unicast) | {view.me}
         self._record_outages(view, reachable | view.former_members, now.mono)
-        answering = self.outages.answering_hops(now.mono)  # read before the next call removes outages
-        returned = self.outages.remove_returned(
-            {short_id: name for name, short_id in view.short_ids.items()}, reachable
-        )
-        # A peer may only seem to be back because of old reports, and vanish again: keep its address.
-        known = {**returned, **self._last.direct}  # ``returned`` has the direct hops of the removed outages
-        direct = {name: hop for name, hop in known.items() if name in reachable}
-        self._last = _LastView(reachable, view.short_ids, view.connections, {**direct, **view.direct})
-        if len(reachable) > 1 and view.is_complete:
-            self.outages.remove_unnamed_distant()  # adopted routes over relays, which could loop now
-        for name, hop in returned.items():  # keep the hops that were in use and worked until now
-            hop_in_use = self.tables.routes.get(view.short_ids.get(name, ShortId(-1)))
-            if hop in answering and hop == hop_in_use:
-                self._awaiting_link.put(name, hop, now.mono)
+        self._end_outages(view, reachable, now)
         tables = build(self._with_kept_hops(view), self.without_daemon(), self.tables)
         self.tables = _delay_parents(tables, self._last_trees, now.mono)
         self._last_trees |= self.tables.trees
+
+    def _end_outages(self, view: MeshView, reachable: frozenset[PeerName], now: Instant) -> None:
+        """Remove the outages of the peers that are back, but keep their hops. This also updates ``_last``."""
+        answering = self.outages.answering_hops(now.mono)  # hops that return echoes; read before the removal
+        owners = {short_id: name for name, short_id in view.short_ids.items()}
+        returned = self.outages.remove_returned(owners, reachable)  # the direct hop of each removed outage
+        # A peer may only seem to be back because of old reports, and vanish again: keep its address.
+        known = {**returned, **self._last.direct}
+        direct = {name: hop for name, hop in known.items() if name in reachable}
+        self._last = _LastView(reachable, view.short_ids, view.connections, {**direct, **view.direct})
+        has_rejoined_mesh = len(reachable) > 1 and view.is_complete
+        if has_rejoined_mesh:  # the previous daemon's routes over relays could loop now
+            self.outages.remove_unnamed_distant()
+        for name, hop in returned.items():  # keep the hops that were in use and worked until now
+            short_id = view.short_ids.get(name)
+            hop_in_use = None if short_id is None else self.tables.routes.get(short_id)
+            if hop in answering and hop == hop_in_use:
+                self._awaiting_link.put(name, hop, now.mono)
 
     def _with_kept_hops(self, view: MeshView) -> MeshView:
         """The view with the kernel hops that still work although their link is closed.
@@ -210,7 +216,8 @@ class Forwarding:
             known = {name: hop for name, hop in self._last.direct.items() if hop.may_pass(self._allowed)}
             self._last = replace(self._last, direct=known)
         overdue = self._awaiting_link.expire(now.mono)
-        return self._invalidate_if(self.outages.expire(now.mono) or cleartext_ends or bool(overdue))
+        has_outage_expired = self.outages.expire(now.mono)
+        return self._invalidate_if(has_outage_expired or cleartext_ends or bool(overdue))
 
     def _invalidate_if(self, has_changed: bool) -> bool:
         if has_changed:
@@ -342,7 +349,7 @@ class _Builder:
             return host.route
         if host.name in self._view.direct_paths:
             return self._view.direct_paths[host.name]
-        relay = self._relay_to(host)
+        relay = self._relay_to(host)  # usually the host itself
         if relay.direct is not None:
             return relay.direct
         # The live neighbour of the relay that is nearest to us, and our next hop to it.
@@ -368,12 +375,16 @@ class _Builder:
         may have started since the outage, and not know of it. With WireGuard no relay is used, because it
         could read the frames.
         """
-        if host.neighbours & self._live or self._view.relays:  # only WireGuard needs ``view.relays``
+        has_live_neighbour = bool(host.neighbours & self._live)
+        uses_wireguard = bool(self._view.relays)  # only WireGuard needs ``view.relays``
+        if has_live_neighbour or uses_wireguard:
             return host
-        others = map(self._without_daemon.__getitem__, sorted(host.neighbours & self._without_daemon.keys()))
+        names = sorted(host.neighbours & self._without_daemon.keys())
+        others = (self._without_daemon[name] for name in names)
         connected = (other for other in others if other.neighbours & self._live)
         relays = [other for other in connected if not _uses_wireguard(other.direct)]
-        return min(relays, key=lambda relay: relay.direct is None, default=host)
+        our_neighbours = [relay for relay in relays if relay.direct is not None]
+        return (our_neighbours or relays or [host])[0]
 
     # Trees
 
@@ -431,7 +442,7 @@ class _Builder:
     def _sources_for(self, host: Outage) -> Iterable[PeerName]:
         """The sources whose broadcasts this host must send to a host without a daemon."""
         me = self._view.me
-        if host.name is None:  # ``fed``: the sources whose broadcasts the previous daemon's tables sent it
+        if host.name is None:  # ``host.fed`` has these sources, from the previous daemon's tables
             ids = {**self._ids, me: self._before.self_id}  # its kernel knows our previous short id
             return [source for source, short_id in ids.items() if short_id in host.fed]
         # Each of the host's neighbours sends its own broadcasts itself, and that includes this host.

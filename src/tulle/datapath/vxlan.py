@@ -219,7 +219,8 @@ class VxlanTransport:
         path = self._paths.get(link)
         if path is None or path.established or not path.echoes.small_passes:
             return None
-        return self._mtu + VXLAN_OVERHEAD + IPV6_OVERHEAD * (":" in path.neighbour.remote_ip)
+        is_ipv6 = ":" in path.neighbour.remote_ip
+        return self._mtu + VXLAN_OVERHEAD + (IPV6_OVERHEAD if is_ipv6 else 0)
 
     def check_now(self, link: LinkId, now: Instant) -> None:
         path = self._paths.get(link)
@@ -325,7 +326,8 @@ class VxlanTransport:
         """
         peer, echoes = path.neighbour.peer, path.echoes
         echoes.set_interval(IDLE_INTERVAL if self._activity.is_idle(peer) else INTERVAL, now)
-        if now > path.changed_at + LONG_FAILURE and peer not in self._activity.in_use:
+        is_long_unchanged = now > path.changed_at + LONG_FAILURE  # for long either working or down
+        if is_long_unchanged and peer not in self._activity.in_use:
             echoes.min_retry = 0.0 if echoes.healthy else IDLE_INTERVAL  # seconds between retries
         elif echoes.min_retry:  # the retries were slowed down, and the reason for that is gone
             echoes.min_retry = 0.0
@@ -389,9 +391,9 @@ class VxlanTransport:
 
     def _permanent_reason(self, neighbour: Neighbour) -> str:
         """Why this transport can never be used with a neighbour; "" if it may be."""
-        if neighbour.secret:
+        if neighbour.secret:  # a flag, not a key
             return "frames to this peer must be encrypted, and the kernel path cannot (see --trusted-subnets)"
-        if "%" in neighbour.remote_ip:
+        if "%" in neighbour.remote_ip:  # a link-local address, with its zone
             return "the peer's address exists on one interface only, which tunnels cannot use"
         return self._other_port(neighbour)
 

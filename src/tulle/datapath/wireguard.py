@@ -147,7 +147,7 @@ class WireguardTransport(VxlanTransport):
         schedule: ProbeSchedule | None = None,
     ) -> None:
         # VXLAN uses the next port, but only inside WireGuard: messages about firewalls name the mesh port.
-        super().__init__(None, mtu, mesh_port + 1, uid, schedule)
+        super().__init__(self_id=None, mtu=mtu, port=mesh_port + 1, watch_uid=uid, schedule=schedule)
         self._reported_port = mesh_port
         self._own_address = inside_address(own_key)
         self._identify = identify
@@ -208,10 +208,11 @@ class WireguardTransport(VxlanTransport):
         for known in self._known.values():
             actual = in_kernel.get(known.identity) if isinstance(known.identity, bytes) else None
             is_paused = known.roaming is not None and now.mono < known.roaming.next_correction
-            if actual is None or (not is_paused and actual == known.endpoint):  # step 4
+            agree_after_pause = not is_paused and actual == known.endpoint
+            if actual is None or agree_after_pause:  # step 4
                 known.roaming = None
                 continue
-            known.roaming = known.roaming or _Roaming(actual, now.mono)
+            known.roaming = known.roaming or _Roaming(actual, next_correction=now.mono)
             known.roaming.endpoint = actual
             if not is_paused:  # step 2
                 doubtful.add(known.neighbour.peer)
@@ -277,7 +278,8 @@ class WireguardTransport(VxlanTransport):
             remote, local_ip = known.endpoint, known.neighbour.local_ip
             if remote is None or not local_ip or not self._paths[link].established:
                 continue
-            if is_ipv6(remote.ip) == is_ipv6(local_ip) and "%" not in remote.ip + local_ip:
+            is_link_local = "%" in remote.ip or "%" in local_ip  # such an address has a zone
+            if is_ipv6(remote.ip) == is_ipv6(local_ip) and not is_link_local:
                 ends[known.neighbour.peer] = UnderlayEnds(remote, local_ip)
         return ends
 

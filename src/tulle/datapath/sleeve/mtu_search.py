@@ -118,7 +118,8 @@ class PathSizeSearch:
         self._expire_probes(alive, now + TIMER_SLACK)
         if now + TIMER_SLACK >= self._search_at:
             self.search(now)
-        expires_at = now + (_MIN_TIMEOUT if rtt is None else min(max(_MIN_TIMEOUT, 3 * rtt), _MAX_TIMEOUT))
+        timeout = _MIN_TIMEOUT if rtt is None else min(max(_MIN_TIMEOUT, 3 * rtt), _MAX_TIMEOUT)
+        expires_at = now + timeout
         probes = [self._probe(size, confirms=False, expires_at=expires_at) for size in self._next_sizes(now)]
         if self.size > SAFE and now + TIMER_SLACK >= self._confirm_at:
             self._confirm_at = now + (CONFIRM if self._busy or self._consecutive_losses else CONFIRM_IDLE)
@@ -131,7 +132,8 @@ class PathSizeSearch:
         probe = self._waiting.pop(number, None) or self._expired.pop(number, None)
         if probe is None:
             return False
-        self.unanswered_searches -= not probe.confirms
+        if not probe.confirms:
+            self.unanswered_searches -= 1
         if probe.size >= self._smallest_failed:  # a late reply: that size has not failed after all
             self._smallest_failed = MAX_SIZE + 1
         if self._is_searching and self._round_over():
@@ -140,7 +142,8 @@ class PathSizeSearch:
             self._consecutive_losses = 0
         if probe.size <= self.size:
             return False
-        self.size, self._consecutive_losses, self._is_exact = probe.size, 0, True
+        self.size, self._consecutive_losses = probe.size, 0
+        self._is_exact = True  # a larger size passes, so find the new limit
         self._confirm_at = now + (CONFIRM if self._busy else CONFIRM_IDLE)
         return True
 
@@ -153,7 +156,7 @@ class PathSizeSearch:
             elif probe.size == self.size and alive:
                 self._consecutive_losses += 1
                 self._confirm_at = min(self._confirm_at, now)  # repeat it immediately
-        for number in list(self._expired)[:-_MAX_EXPIRED]:
+        for number in list(self._expired)[:-_MAX_EXPIRED]:  # forget the oldest
             del self._expired[number]
         if self._consecutive_losses >= SHRUNK_AFTER:
             self.restart(now)
@@ -163,7 +166,8 @@ class PathSizeSearch:
         if size == self._expected:
             self._expected = None
         self._failures[size] = self._failures.get(size, 0) + 1
-        if self._failures[size] >= (_ATTEMPTS if self._is_exact else 1) and size > self.size:
+        attempts = _ATTEMPTS if self._is_exact else 1
+        if self._failures[size] >= attempts and size > self.size:
             self._smallest_failed = min(self._smallest_failed, size)
 
     def _round_over(self) -> bool:
@@ -198,11 +202,13 @@ class PathSizeSearch:
         if self._has_tried_growth:
             return []
         self._has_tried_growth = True
-        return [self.size + (span >> halvings) for halvings in _GROWTH_HALVINGS if span >> halvings]
+        steps = (span >> halvings for halvings in _GROWTH_HALVINGS)
+        return [self.size + step for step in steps if step > 0]
 
     def _probe(self, size: int, confirms: bool, expires_at: float) -> tuple[int, int]:
         self._number += 1
-        self.unanswered_searches += not confirms
+        if not confirms:
+            self.unanswered_searches += 1
         self._waiting[self._number] = _Probe(size, expires_at, confirms)
         return self._number, size
 

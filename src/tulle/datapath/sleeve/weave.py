@@ -47,8 +47,8 @@ MIN_LOSS_SAMPLE = 400
 """Datagrams needed for a loss rate. The other end also numbers datagrams that its kernel then refuses to
 send, and these would distort a small sample."""
 
-_USUAL_SIZE = 1500 - UDP_OVERHEAD
-_IPV6_EXTRA = 20
+_USUAL_SIZE = 1500 - UDP_OVERHEAD  # the UDP payload on Ethernet
+_IPV6_EXTRA = 20  # bytes by which an IPv6 header exceeds an IPv4 header
 
 
 def heartbeat(conn_uid: int) -> bytes:
@@ -111,7 +111,9 @@ class WeavePathMonitor:
         message = arrival.message
         if message == self._heartbeat:
             self._heartbeat_received(arrival.source, now.mono)
-        elif len(message) != HEARTBEAT_SIZE and self._may_reply(arrival.source, now.mono):
+        elif len(message) == HEARTBEAT_SIZE:
+            pass  # the heartbeat of another connection
+        elif self._may_reply(arrival.source, now.mono):
             if len(message) == FRAGMENTATION_TEST:
                 self._events.append(SendControlMessage(FRAGMENTATION_RECEIVED, b""))
             elif ETHERNET_HEADER <= len(message) < FRAGMENTATION_TEST:
@@ -182,7 +184,8 @@ class WeavePathMonitor:
         first = self._heard_at is None or now - self._heard_at > SILENCE
         self._heard_at = now
         if source != self._endpoint:  # reply there; a new address is a new path, whose tests start again
-            has_moved, self._endpoint = self._endpoint is not None, source
+            has_moved = self._endpoint is not None
+            self._endpoint = source
             self._next_heartbeat = now
             if has_moved and self._confirmed:
                 self._mtu = MtuSearch(overlay_mtu(_USUAL_SIZE, self._setup.encrypted))
@@ -195,9 +198,10 @@ class WeavePathMonitor:
 
     def _update_state(self, now: float) -> None:
         both_ways = self._confirmed and self._heard_at is not None and now < self._silent_at()
-        if self._heartbeats_pass and not both_ways:
+        if self._heartbeats_pass and not both_ways:  # they have just stopped: do not wait for a slow one
             self._next_heartbeat = now
         self._heartbeats_pass = both_ways
+        # The MTU search is ``dead`` if even its smallest test is not confirmed.
         works = both_ways and not self._mtu.dead and self._short_id is not None
         if works == self._is_up:
             return

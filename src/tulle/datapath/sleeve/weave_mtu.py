@@ -44,8 +44,10 @@ class MtuSearch:
         self._kernel_mtu = 0
         """The path MTU that the kernel has reported; 0 until it is known."""
         self._trust_kernel = False  # use ``_kernel_mtu`` although no test has confirmed it
-        self._largest_passed, self._smallest_failed = MIN_MTU, 0
-        self._candidate = self._transmissions = 0  # the size under test, and how often it was sent
+        self._largest_passed = MIN_MTU
+        self._smallest_failed = 0  # ``_kernel_mtu + 1`` as long as no test has failed
+        self._candidate = 0  # the size under test
+        self._transmissions = 0  # how often that test was sent; 0 while it is only scheduled
         self._first_sent = 0.0  # the first transmission of the current test
         self._due_at = inf  # the next transmission
 
@@ -75,6 +77,7 @@ class MtuSearch:
         mtu = max(mtu, MIN_MTU)
         if mtu == self._kernel_mtu and (self._largest_passed == mtu or not self.is_finished):
             return  # unchanged, and confirmed or still being searched
+        # The first value and a decrease apply immediately. An increase must pass a test first.
         self._trust_kernel = not self.known or mtu < self.in_use
         self._kernel_mtu = mtu
         self._largest_passed, self._smallest_failed = min(self._largest_passed, mtu), mtu + 1
@@ -87,7 +90,7 @@ class MtuSearch:
         if mtu == self._candidate and self._transmissions:
             self.rtt = now - self._first_sent
         self._largest_passed = max(self._largest_passed, mtu)
-        if self.dead:
+        if self.dead:  # the path is back: search again from the top
             self.dead = False
             self._smallest_failed = self._kernel_mtu + 1
             self._test(self._kernel_mtu, now)
