@@ -2,6 +2,9 @@
 
 The checks do not read the claims. They follow which copy has served, which commands users have run, and which
 hosts could have heard of that.
+
+A *claim* is the gossiped record of which host has a volume's data. A ``Copy`` is one host's volume of that
+name. A service *serves* while its container runs and is not cut off.
 """
 
 from dataclasses import dataclass, field
@@ -86,7 +89,8 @@ class ClaimHistory:
             case "restore" if service not in host.containers:
                 host.create(service)
                 for name in SERVICES[service]:
-                    host.disk[name].has_files |= ":" not in name
+                    if ":" not in name:  # with a colon, it is a data store without a volume
+                        host.disk[name].has_files = True
             case "claim" if _written(service):
                 self._claim(host, service)
             case "release" if not any(service in each.serving() for each in self.hosts):
@@ -111,14 +115,17 @@ class ClaimHistory:
     # -- commands and faults ---------------------------------------------------------------------------------
 
     def _up(self, host: ClaimHost, service: str) -> None:
-        if not host.start(service) and self._owners.get(service) is host:
+        has_started = host.start(service)
+        if not has_started and self._owners.get(service) is host:
             raise Promise.OWNER_STARTS.broken(f"{host} refuses {service}")
 
     def _claim(self, host: ClaimHost, service: str) -> None:
         replaced = [copy for copy, fact in self._current.items() if fact.name in _written(service)]
-        for copy in replaced if len(_written(service)) == 1 else ():
-            if (fact := self._current[copy]).host is not host:
-                self._outdated[copy] = _Fact(fact.host, fact.name, {host.id})
+        if len(_written(service)) == 1:
+            for copy in replaced:
+                fact = self._current[copy]
+                if fact.host is not host:
+                    self._outdated[copy] = _Fact(fact.host, fact.name, heard={host.id})
         self._forget(service)
         host.claim(service)
         for name in _written(service):
@@ -174,8 +181,9 @@ class ClaimHistory:
     def _check(self, group: list[ClaimHost]) -> None:
         ids = {host.id for host in group}
         for fact in self._outdated.values():
-            fact.heard |= ids if fact.heard & ids else set()
-        users: dict[str, set[PeerName]] = {}
+            if fact.heard & ids:  # gossip tells the whole group what one of its hosts has heard
+                fact.heard |= ids
+        users: dict[str, set[PeerName]] = {}  # by volume, the hosts that write to it
         for host in group:
             serving = host.serving()
             for service, container in host.containers.items():
@@ -187,7 +195,9 @@ class ClaimHistory:
                 if len(SERVICES[service]) == 1:  # otherwise a volume may be a further mount of an owner
                     (name,) = SERVICES[service]
                     self._check_use(host, service, name)
-                    users.setdefault(name, set()).update([host.id] if _written(service) else [])
+                    writers = users.setdefault(name, set())
+                    if _written(service):
+                        writers.add(host.id)
                 if len(group) == HOSTS and _written(service):
                     self._owners[service] = host
         for name, hosts in users.items():
@@ -216,4 +226,5 @@ class ClaimHistory:
 
 
 def _written(service: str) -> set[str]:
+    """The volumes to which this service writes."""
     return {name for name, access in SERVICES[service].items() if access is Access.WRITES}

@@ -167,7 +167,7 @@ def _tunnel_end(here: Machine, address: str, hosts: Hosts) -> tuple[Machine | No
         source = own_address(here.addresses, address) or ""
         return hosts.get(here.kernel.destination_of(address) or ""), without_site(source)
     stops = _wireguard_stops(here, address, hosts)
-    return stops[-1] if stops else None, here.kernel.wireguard.address
+    return (stops[-1] if stops else None), here.kernel.wireguard.address
 
 
 def _wireguard_stops(here: Machine, address: str, hosts: Hosts) -> list[Machine]:
@@ -175,12 +175,17 @@ def _wireguard_stops(here: Machine, address: str, hosts: Hosts) -> list[Machine]
     device, stops = here.kernel.wireguard, []
     sender, leg = device.address, device.first_leg(address)
     # A leg is the packet's trip to the next host. ``arrival``: that host's address, and the source it sees.
-    while leg is not None and (arrival := device.trace(leg)) is not None and arrival[0] in hosts:
-        stops.append(hosts[arrival[0]])
-        device, source = stops[-1].kernel.wireguard, arrival[1]
+    while leg is not None:
+        arrival = device.trace(leg)
+        if arrival is None or arrival[0] not in hosts:
+            break
+        ip, source = arrival
+        stops.append(hosts[ip])
+        device = hosts[ip].kernel.wireguard
+        # ``slots``: the numbers by which a relay knows the two ends; None without a relay.
         if device.seen_endpoint(source, leg.slots) and device.decrypts(sender, address):
             return stops
-        leg = device.second_leg(source, leg.slots)
+        leg = device.second_leg(source, leg.slots)  # None unless this host relays the packet
     return []
 
 

@@ -61,7 +61,7 @@ class Invariants:
         self._excused_hosts: set[int] = set()
         # When ``check_daemon`` is due for each host. The daemons take turns in this many groups.
         self._next_check: dict[int, float] = {}
-        self._check_groups = -(-settings.hosts // CHECKED_TOGETHER)
+        self._check_groups = -(-settings.hosts // CHECKED_TOGETHER)  # rounded up
         # Statistics since ``reset_counts``.
         self.asked = 0  # containers that users started on hosts with a daemon
         self.granted = 0  # containers that received an address
@@ -147,7 +147,8 @@ class Invariants:
             now = machine.now
             self.delays.append(now - asked.at)
             assert machine.daemon is not None
-            if now == asked.at and machine.daemon.ipam.messages == asked.messages:
+            sent_no_message = machine.daemon.ipam.messages == asked.messages
+            if now == asked.at and sent_no_message:
                 self.local += 1
 
     def _remove(self, peer: PeerName) -> None:
@@ -203,7 +204,9 @@ class Invariants:
 
     def _check_seeds(self, machine: Machine, ring: Ring) -> None:
         """There is only one IPAM bootstrap. A second bootstrap is possible only after disks were lost."""
-        seeds = self._seeds = self._seeds or ring.seeds
+        if not self._seeds:
+            self._seeds = ring.seeds
+        seeds = self._seeds
         if ring.seeds and ring.seeds != seeds:
             if self.disks_lost:
                 self.excuse = self.excuse or "hosts that lost their disks divided the range again"

@@ -4,12 +4,18 @@ The kernel's tables, the disk and the containers survive a crash of the daemon. 
 survives a power failure.
 
 A command to the daemon's IPAM, such as an allocation, is a ``UserRequest``. It stays in ``waiting``, under a
-ticket number, until the daemon calls ``answered``.
+ticket number, until the daemon calls ``answered``. Its kind (``what``) decides what its ``ident`` means:
+
+    allocate, claim   the id of a new container, which gets any address or a chosen one
+    adopt             the id of a running container whose address a new daemon does not know
+    rmpeer            the peer ID of the host to remove, as a decimal number
+    reset             "force" or "", for a host that leaves the cluster
 """
 
 import itertools
 import math
 from collections.abc import Callable, Iterable
+from functools import partial
 from ipaddress import IPv4Address, IPv4Interface, IPv4Network
 from random import Random
 
@@ -87,7 +93,7 @@ class Machine:
         self._network.add(self.daemon)
         self.watcher.started(self)
         daemon = self.daemon
-        self.call(lambda: daemon.node.connect(self.targets, True, daemon.now))  # True: replace all targets
+        self.call(lambda: daemon.node.connect(self.targets, replace=True, now=daemon.now))
         self.call(lambda: self._describe_networks(daemon))
         self.reconcile()
 
@@ -137,6 +143,7 @@ class Machine:
         self.disk.roll_back()
         self.promised = {}
         names = Nameserver(self.name, DOMAIN, self.disk.load())
+        # Only the names in the backup are still promised.
         self.named = {(ident, name, ip) for ident, name, ip in self.named if ip in names.lookup(name)}
 
     @property
@@ -203,7 +210,7 @@ class Machine:
         for ticket, asked in list(self.waiting.items()):
             if asked.ident == ident and daemon is not None:
                 self._cancelled[ticket] = self.waiting.pop(ticket).ident
-                daemon.do(lambda ticket=ticket: daemon.ipam.cancel(ticket))  # type: ignore[misc]
+                daemon.do(partial(daemon.ipam.cancel, ticket))
 
     def reconcile(self) -> None:
         """Claim the addresses of running containers, and release all others, like a daemon at its start."""
@@ -215,10 +222,9 @@ class Machine:
             for interface in sorted(container.addresses - set(held)):
                 self._adopt(daemon, ident, interface, container.hostname)
         recorded = (record.id for record in daemon.node.containers.of_host(self.name))
-        for ident in sorted(
-            {*daemon.ipam.held(), *daemon.names.containers(), *recorded} - set(self.containers)
-        ):
-            self.call(lambda ident=ident: self._release(ident))  # type: ignore[misc]
+        known_to_daemon = {*daemon.ipam.held(), *daemon.names.containers(), *recorded}
+        for ident in sorted(known_to_daemon - set(self.containers)):
+            self.call(partial(self._release, ident))
 
     def _adopt(self, daemon: Daemon, ident: str, interface: IPv4Interface, hostname: str) -> None:
         ticket = self._new_request("adopt", ident, hostname)
@@ -328,6 +334,7 @@ class Machine:
         elif asked.what == "reset":
             assert isinstance(result, HandoverResult)
             may_wipe = result.confirmed or asked.ident == "force"
+            # Not immediately: the daemon that ``_leave`` stops is still executing its events.
             self._network.clock.call_after(0, self._leave, daemon, may_wipe)
 
     def _attach(self, asked: UserRequest, interface: IPv4Interface) -> None:
@@ -335,7 +342,7 @@ class Machine:
         daemon, ident = self.daemon, asked.ident
         assert daemon is not None
         container = self.containers.get(ident)
-        if container is None and asked.what == "adopt":
+        if container is None and asked.what == "adopt":  # it has exited while the request was waiting
             daemon.ipam.release(ident, interface.ip, daemon.now)
             return
         if container is None:
@@ -344,8 +351,10 @@ class Machine:
         if interface not in container.addresses:
             container.addresses.add(interface)
             self.watcher.assigned(self, ident, interface)
-        if ident not in self.memberships and (joined := join(daemon.networks, ident, interface, daemon.now)):
-            self.memberships[ident] = joined
+        if ident not in self.memberships:
+            joined = join(daemon.networks, ident, interface, daemon.now)  # None: the subnet is too small
+            if joined:
+                self.memberships[ident] = joined
         self._describe_networks(daemon)
         if asked.hostname:
             daemon.names.add(ident, of_container(asked.hostname, DOMAIN), interface.ip, daemon.now)
@@ -356,7 +365,7 @@ class Machine:
         """Acknowledge a name once it is on disk. If the write has failed, stop the container."""
         if self.daemon is not daemon or ident not in self.containers:
             return
-        if daemon.node.current_write is not None:
+        if daemon.node.current_write is not None:  # the write is still in progress
             self._network.clock.call_after(0.05, self._confirm, daemon, ident, hostname, address)
         elif daemon.node.storage_error is None:
             self.named.add((ident, hostname, address))
@@ -387,8 +396,10 @@ class Machine:
                 ContainerRecord(id=ident, name=container.hostname, endpoints=(endpoint,))
             )
             network = self.memberships[ident][0] if ident in self.memberships else None
-            facts = [*map(has_shared_address, container.addresses)]
-            daemon.networks.advertise(ident, network, [*facts, uses_network(network)] if network else facts)
+            advertisements = [has_shared_address(address) for address in container.addresses]
+            if network:
+                advertisements.append(uses_network(network))
+            daemon.networks.advertise(ident, network, advertisements)
 
     def _name_on_network(self, daemon: Daemon, ident: str, hostname: str) -> None:
         if ident in self.memberships:
@@ -422,4 +433,5 @@ class Machine:
             self.reset_unconfirmed = True
 
     def _has_peers(self, daemon: Daemon) -> bool:
+        """Whether another host owns a part of the address range."""
         return any(owner != self.name for owner in daemon.ipam.ring.owners)

@@ -7,7 +7,7 @@ Each connection has two ``End`` objects. ``dial`` creates them (``_send_syn``, `
 schedules ``_deliver`` at the other end, which queues the data in that end's ``inbox`` while the path is
 interrupted. When paths change, ``retransmit`` flushes the inboxes, and ``watch`` imitates TCP keep-alive: an
 end that stays unreachable warns its host, and then times out. A *severed* connection was forgotten by a NAT
-router, and never works again.
+router, and never works again. ``end.peer`` is the other end of the same connection.
 """
 
 from collections import Counter
@@ -36,7 +36,7 @@ _SEGMENT_PAYLOAD = MSS - 12
 WINDOW = 256 * 1024
 """Limit for the bytes of one stream that are in flight; then its sender has to wait."""
 
-_HASHED_ARRIVAL = Struct(">dII")
+_HASHED_ARRIVAL = Struct(">dII")  # for ``Network.trace``: the time, the receiver, and the CRC of the data
 
 MAX_RETRANSMISSION_DELAY = 8.0
 """Maximum seconds between the end of an interruption and the next retransmission."""
@@ -174,9 +174,10 @@ class Network:
     def _reset_stale(self, end: End) -> None:
         """Reset a connection that the other machine no longer knows, at the next keep-alive packet."""
         peer = end.peer
-        is_stale = peer is not None and not peer.open and not end.ended  # ``ended``: a notice is in flight
-        if self._rng and is_stale and end.unreachable_since is None:
-            end.ended = True
+        is_stale = peer is not None and not peer.open
+        will_be_told = end.ended  # a FIN or a reset is in flight already
+        if self._rng and is_stale and not will_be_told and end.unreachable_since is None:
+            end.ended = True  # the empty data below is our keep-alive packet, which arrives at ``peer``
             self.clock.call_after(KEEP_ALIVE * self._rng.random(), self._answer_with_reset, peer, b"")
 
     # -- streams
@@ -223,9 +224,9 @@ class Network:
             return
         self.bytes_sent[end.host.addresses[0]] += len(data)
         self.writes += 1
-        segments = -(-len(data) // _SEGMENT_PAYLOAD)
+        segments = -(-len(data) // _SEGMENT_PAYLOAD)  # rounded up
         self.internet.overhead.add(end.ip, segments, TCP_HEADERS, len(data))
-        self.internet.overhead.add(end.peer.ip, -(-segments // 2), TCP_HEADERS)  # acknowledgements
+        self.internet.overhead.add(end.peer.ip, -(-segments // 2), TCP_HEADERS)  # an ACK for every two
         end.peer.unread += len(data)
         self._transmit(end, data)
 
@@ -283,18 +284,20 @@ class Network:
         back = self.paths.delay(destination, ip)
         callee = self._hosts.get(destination)
         self.internet.overhead.add(destination, 1, TCP_HEADERS)
-        self.internet.overhead.add(ip, callee is not None, TCP_HEADERS)  # the handshake's last packet, if any
+        final_acks = 0 if callee is None else 1  # the third packet of TCP's handshake
+        self.internet.overhead.add(ip, final_acks, TCP_HEADERS)
         if callee is None or callee.port != target[1]:
             failure = "connection refused", DialFailure.CLOSED
             self.clock.call_after(back, self._report_failed, host, target, *failure)
             return
         caller_end, callee_end = self._new_end(host, ip), self._new_end(callee, destination)
         caller_end.peer, callee_end.peer = callee_end, caller_end
-        caller_end.arrival = self.clock.mono + back
-        source_port = 32768 + caller_end.connection % 28000
+        caller_end.arrival = self.clock.mono + back  # no data may arrive before the SYN-ACK
+        source_port = 32768 + (caller_end.connection % 28000)  # in Linux's range of ephemeral ports
         self.clock.call_after(back, self._report_dialled, caller_end, target, (without_site(ip), source_port))
         seen = self.internet.appears_as(ip, destination)
-        if not callee.accept(callee_end.connection, (seen, source_port)):
+        is_accepted = callee.accept(callee_end.connection, (seen, source_port))
+        if not is_accepted:
             self.close(callee_end.connection)
 
     def _new_end(self, host: Host, ip: str) -> End:
@@ -344,6 +347,7 @@ class Network:
             self._deliver_now(end, data)
 
     def _passes_towards(self, end: End) -> bool:
+        """Whether data from the other end arrives at this end."""
         assert end.peer is not None
         return not end.severed and self.paths.segments_pass(end.peer.ip, end.ip)
 
@@ -363,7 +367,8 @@ class Network:
             return
         end.unread -= len(data)
         self.trace.update(_HASHED_ARRIVAL.pack(self.clock.mono, end.connection, crc32(data)))
-        has_room_again = end.unread + len(data) >= WINDOW > end.unread
+        was_full = end.unread + len(data) >= WINDOW
+        has_room_again = was_full and end.unread < WINDOW
         end.host.received(end.connection, data)
         peer = end.peer
         if has_room_again and peer is not None and peer.open:

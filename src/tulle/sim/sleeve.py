@@ -71,7 +71,8 @@ class SimulatedSleeve:
         return len(self._paths)
 
     def execute(self, command: SleeveCommand) -> None:
-        self.generation += not isinstance(command, SendMessage)
+        if not isinstance(command, SendMessage):
+            self.generation += 1
         match command:
             case OpenPath(number, NativePath() as format):
                 self._paths[number] = self._by_index[format.receive_index] = _Path(number, format)
@@ -131,7 +132,8 @@ class SimulatedSleeve:
         if target is not None and (source := self._source(target.endpoint)) is not None:
             path = self._paths[target.path]
             path.sent += 1
-            path.small += not packet.is_from_container  # a ping stands for container traffic of any size
+            if not packet.is_from_container:  # a ping stands for container traffic of any size
+                path.small += 1
             self._internet.overhead.add_tunnelled(source.ip, packet, SLEEVE_HEADERS)
             datagram = Datagram(path.format.send_index, path.sent, b"", MIN_DATAGRAM_SIZE, packet)
             self._internet.send(source, target.endpoint, datagram)

@@ -58,7 +58,7 @@ class World:
 
     def _choose_targets(self, number: int, hosts_rng: Random) -> list[str]:
         settings = self.settings
-        if settings.links:
+        if settings.links:  # a sparse cluster: the previous host, and random earlier hosts
             earlier = range(1, number)
             chosen = {number - 1, *hosts_rng.sample(earlier, min(len(earlier), settings.links - 1))}
             return [settings.target(other) for other in sorted(chosen - {0})]
@@ -103,12 +103,14 @@ class World:
 
     def rotate(self, number: int, password: bytes) -> None:
         """An operator changes the password of all hosts."""
-        if self.machines[number].rotate(password):
+        was_done = self.machines[number].rotate(password)
+        if was_done:
             self._old_password |= {*self.settings.keyless, *self.settings.weave_net}
 
     def revoke(self, number: int, victim: int, password: bytes) -> None:
         """An operator revokes a host. This is ignored if the operator's host is itself revoked."""
-        if self.machines[number].revoke(self.machines[victim], password):
+        was_done = self.machines[number].revoke(self.machines[victim], password)
+        if was_done:
             if number not in self.revoked:
                 self.revoked.add(victim)
             self._old_password |= {*self.settings.keyless, *self.settings.weave_net}
@@ -117,7 +119,7 @@ class World:
         router = self.routers[site]
         router.forget_all(keeps_ports)
         if new_address:
-            unused = site + router.restarts * len(self.settings.sites)
+            unused = site + router.restarts * len(self.settings.sites)  # a number that no router has had
             self.network.internet.readdress(router, outside_of(unused))
         elif keeps_ports:
             self.silently_restarted_at |= dict.fromkeys(self.settings.sites[site - 1].hosts, self.clock.mono)
