@@ -6,4 +6,5 @@
 - ``nft``: what other packages call to build commands and apply them.
 - ``early_exit``: rearranges base chains for speed.
 - ``owned_table``: notices when another process changes a table that tulle wrote.
+- ``expected_contents``: compares such a table with what it should contain.
 """

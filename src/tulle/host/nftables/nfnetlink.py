@@ -24,22 +24,27 @@ from tulle.host.netlink.netlink_socket import (
 from tulle.host.netlink.notifications import NETFILTER, attributes
 from tulle.host.sockets.socket_buffers import set_buffer_size
 
-NEWTABLE, DELTABLE, NEWCHAIN, GETCHAIN, DELCHAIN = 0, 2, 3, 4, 5
+# Message types.
+NEWTABLE, GETTABLE, DELTABLE, NEWCHAIN, GETCHAIN, DELCHAIN = 0, 1, 2, 3, 4, 5
 NEWRULE, GETRULE, DELRULE, NEWSET, NEWSETELEM, GETSETELEM, DELSETELEM = 6, 7, 8, 9, 12, 13, 14
-NEWOBJ, GETOBJ = 18, 19
-OBJECT_NAME, OBJECT_TYPE, OBJECT_DATA = 2, 3, 4
-COUNTER_OBJECT, COUNTER_PACKETS = 1, 2
+_GETGEN, NEWOBJ, GETOBJ = 16, 18, 19
 FAMILIES = {"inet": 1, "ip": 2, "netdev": 5, "bridge": 7, "ip6": 10}
+
+# Attribute numbers, which each kind of object counts separately.
+OBJECT_NAME, OBJECT_TYPE, OBJECT_DATA = 2, 3, 4
+COUNTER_OBJECT = 1  # a counter's value of ``OBJECT_TYPE``
+COUNTER_PACKETS = 2
 NAME, TABLE = 1, 1
 """The attributes with a table's name: ``NAME`` in the table itself, ``TABLE`` in its objects."""
 SET_NAME, SET_ID, ELEMENTS = 2, 10, 3
 CHAIN_NAME, CHAIN_HOOK, CHAIN_POLICY, CHAIN_COUNTERS = 3, 4, 5, 8
 RULE_CHAIN, RULE_HANDLE, RULE_EXPRESSIONS, RULE_POSITION, RULE_USERDATA = 2, 3, 4, 6, 7
+_LIST_ELEMENT = 1
 ELEMENT_KEY = 1
 _DATA_VALUE = 1
 _GENERATION_ID = 1
 
-CREATE, APPEND = 0x400, 0x800
+CREATE, APPEND = 0x400, 0x800  # request flags
 ECHO = 0x8
 """A request flag: the kernel echoes the new object, in the form in which it would list it."""
 
@@ -50,7 +55,7 @@ _ECHO_SIZE = 1 << 14
 """Bytes of the receive queue that one echo may take."""
 _ERROR = 2  # NLMSG_ERROR. With the code 0, it is an acknowledgement
 _SUBSYSTEM = 10  # NFNL_SUBSYS_NFTABLES, the upper byte of each message type
-GETTABLE, _GETGEN = 1, 16
+_SUBSYSTEM_BITS = _SUBSYSTEM << 8
 _BEGIN, _END = 16, 17  # the messages around a transaction
 _GENERIC = struct.Struct(">BBH")  # ``struct nfgenmsg``: family, version, resource ID
 _DEFINING = {
@@ -87,12 +92,15 @@ class NftSocket(NetlinkSocket):
     def _get(self, kind: int, flags: int, family: int, body: bytes) -> list[Message]:
         """Read objects. Returns an empty list if the table, chain or set in ``body`` does not exist."""
         try:
-            responses = self.request(kind | _SUBSYSTEM << 8, flags, _GENERIC.pack(family, 0, 0) + body)
+            responses = self.request(_SUBSYSTEM_BITS | kind, flags, _GENERIC.pack(family, 0, 0) + body)
         except KernelRefused as refusal:
             if refusal.errno != errno.ENOENT:
                 raise
             return []
-        return [Message(kind & 0xFF, body[0], body[_GENERIC.size :]) for kind, body in responses]
+        return [
+            Message(kind=full_type & 0xFF, family=response[0], body=response[_GENERIC.size :])
+            for full_type, response in responses
+        ]
 
     def has_table(self, family: int, name: str) -> bool:
         return bool(self._get(GETTABLE, ACK, family, attribute(TABLE, name_bytes(name))))
@@ -127,7 +135,7 @@ class NftSocket(NetlinkSocket):
         for number, message in enumerate(messages, begin + 1):
             flags = message.flags | (ACK if number == last else 0)
             body = _GENERIC.pack(message.family, 0, 0) + message.body
-            requests.append(encode(message.kind | _SUBSYSTEM << 8, flags, number, body))
+            requests.append(encode(_SUBSYSTEM_BITS | message.kind, flags, number, body))
         requests.append(encode(_END, 0, last + 1, batch))
         self._sequence = last + 1
         data = b"".join(requests)
@@ -146,7 +154,7 @@ class NftSocket(NetlinkSocket):
         echoed: list[Attributes] = []
         while True:
             for kind, _flags, number, body in self._receive():
-                if kind == NEWRULE | _SUBSYSTEM << 8:
+                if kind == (_SUBSYSTEM_BITS | NEWRULE):
                     echoed.append(dict(attributes(body[_GENERIC.size :])))
                 if kind != _ERROR:
                     continue
@@ -215,7 +223,7 @@ def change_elements(kind: int, family: int, the_set: bytes, members: Iterable[by
     ordered = list(members)
     for start in range(0, len(ordered), _ELEMENTS_PER_MESSAGE):
         some = ordered[start : start + _ELEMENTS_PER_MESSAGE]
-        listed = b"".join(attribute(1 | NESTED, raw_element) for raw_element in some)
+        listed = b"".join(attribute(_LIST_ELEMENT | NESTED, raw_element) for raw_element in some)
         yield Message(kind, family, the_set + attribute(ELEMENTS | NESTED, listed))
 
 
@@ -243,4 +251,7 @@ def text_of(content: bytes) -> str:
 def comment_of(rule: Attributes) -> str:
     """The comment in the attributes of a rule, which nft stores as the first entry (type, length, value)."""
     userdata = rule.get(RULE_USERDATA, b"")
-    return text_of(userdata[2 : 2 + userdata[1]]) if len(userdata) > 2 and userdata[0] == 0 else ""
+    if len(userdata) <= 2 or userdata[0] != 0:  # type 0 is a comment
+        return ""
+    length = userdata[1]
+    return text_of(userdata[2 : 2 + length])
