@@ -19,6 +19,7 @@ import time
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import ExitStack, suppress
 from ipaddress import IPv4Address, IPv6Address
+from typing import NamedTuple
 
 import dns.message
 import msgspec
@@ -33,7 +34,7 @@ from tulle.host.dns.redirect_rules import PROBE, PROBE_REPLY
 from tulle.host.dns.redirect_scope import namespace_of
 from tulle.host.dns.redirect_setup import State
 from tulle.host.dns.redirects import Redirects
-from tulle.host.dns.udp import PORT, UdpPort
+from tulle.host.dns.udp import PORT, Backlog, UdpPort
 from tulle.host.firewall.ruleset import REDIRECTED_DNS
 from tulle.host.netlink.own_interfaces import RESOLVER_6
 from tulle.networks.endpoints import NAMESPACE, Change, Endpoint
@@ -68,6 +69,14 @@ firewall may have diverted the probe, does not.
 
 Probe = socket.socket | bool
 """The socket of a probe that waits for its reply, or whether it has succeeded."""
+
+
+class _Target(NamedTuple):
+    """Where a probe is sent from, and which server it asks."""
+
+    endpoint: Endpoint
+    server: IPv4Address | IPv6Address
+    is_new: bool  # the container's interface may have no address yet
 
 
 class _Probed(msgspec.Struct):
@@ -115,7 +124,7 @@ class ContainerProbes:
         self._domain, self._is_unprivileged = domain, is_unprivileged
         self._port_53_probes = 0  # counts them, so that the containers take turns
         self._port_53_failures = 0  # in a row
-        self.has_full_table: Callable[[], bool] = bool
+        self.has_full_table: Callable[[], bool] = lambda: False
         """Whether a kernel table is full. That explains failed probes, so no firewall is blamed for them."""
         # The time of the next full round. The rounds in between probe only the urgent containers.
         self._all_due = time.monotonic() + SHORT_INTERVAL
@@ -127,11 +136,12 @@ class ContainerProbes:
     def changed(self, change: Change) -> None:
         """An endpoint was connected, changed or removed."""
         before, after = (namespace_of(end.container) if end else "" for end in (change.before, change.after))
-        if before != after:
-            self._records.pop(before, None)
+        if before == after:  # the same namespace
+            return
+        self._records.pop(before, None)
         endpoint = change.after
         # Only an engine's containers count as new, not the network namespaces that users attach.
-        if before != after and endpoint and endpoint.container.namespace and endpoint.engine != NAMESPACE:
+        if endpoint and endpoint.container.namespace and endpoint.engine != NAMESPACE:
             self._records.setdefault(after, _Probed(endpoint)).new_until = time.monotonic() + NEW_FOR
             self._check.request()
 
@@ -156,13 +166,15 @@ class ContainerProbes:
         ]
 
     def _address_for(self, endpoint: Endpoint) -> IPv4Address | IPv6Address:
+        """The address of this host to which the container's probes are redirected."""
         return self._redirects.resolver if self._probed_server(endpoint).version == 4 else RESOLVER_6
 
     async def _probe_due(self) -> float:
         """Run one round of probes. Returns the seconds until the next round."""
         self._list_containers()
         now = time.monotonic()
-        if is_full_round := now >= self._all_due - SHORT_INTERVAL:  # long pauses end up to a second early
+        is_full_round = now >= self._all_due - SHORT_INTERVAL  # ``Check`` may wake up to a second early
+        if is_full_round:
             self._all_due = now + INTERVAL
         due = [record for record in self._records.values() if is_full_round or record.is_urgent]
         try:
@@ -201,6 +213,7 @@ class ContainerProbes:
             await self._probe(records[start : start + _BATCH])
 
     def _list_containers(self) -> None:
+        """Give each current container a record, and drop all other records."""
         before, self._records = self._records, {}
         for endpoint in self._redirects.endpoints():
             namespace = namespace_of(endpoint.container)
@@ -211,13 +224,14 @@ class ContainerProbes:
         probed = []
         for record in records:
             record.probed_at = time.monotonic()
-            if record.state is None:
+            if record.state is None:  # ``restore`` reads the state, and installs missing rules
                 record.state = await self._redirects.restore(record.endpoint)
-                record.failures = TRIES if record.state is State.SUSPENDED else record.failures
+                if record.state is State.SUSPENDED:  # for example by the previous daemon
+                    record.failures = TRIES
             if record.state is not State.REFUSED:
                 probed.append(record)
         targets = [
-            (record.endpoint, self._probed_server(record.endpoint), record.is_new) for record in probed
+            _Target(record.endpoint, self._probed_server(record.endpoint), record.is_new) for record in probed
         ]
         for record, is_answered in zip(probed, await self._outcomes(targets), strict=True):
             if is_answered is not None:
@@ -231,7 +245,7 @@ class ContainerProbes:
             self._port_53_probes += 1
             endpoint = served[self._port_53_probes % len(served)]
             query = _PORT_53_ID + dns.message.make_query(domain, "SOA").to_wire()[2:]
-            (is_answered,) = await self._outcomes([(endpoint, server, False)], query)  # False: not new
+            (is_answered,) = await self._outcomes([_Target(endpoint, server, is_new=False)], query)
             if is_answered is not None:
                 self._port_53_failures = 0 if is_answered else self._port_53_failures + 1
         else:
@@ -248,15 +262,11 @@ class ContainerProbes:
             " it. Firewalls inside containers must accept the answers",
         )
 
-    async def _outcomes(
-        self, targets: Sequence[tuple[Endpoint, IPv4Address | IPv6Address, bool]], query: bytes = PROBE
-    ) -> list[bool | None]:
+    async def _outcomes(self, targets: Sequence[_Target], query: bytes = PROBE) -> list[bool | None]:
         """Send a probe to each target, and return whether each was answered. None means unknown: the probe
         could not be sent, or this daemon's own server may have been too busy for it.
-
-        A target is a container, the server to ask, and whether the container is new.
         """
-        idle_backlogs = [(0, port.backlog().drops) for port in self._ports]  # nothing queued, no new drops
+        idle_backlogs = [Backlog(size=0, drops=port.backlog().drops) for port in self._ports]
         with ExitStack() as sockets:  # an open socket keeps an exited container's namespace alive
             sending = run_in_new_thread(lambda: [_send(*target, query, sockets) for target in targets])
             try:
@@ -280,17 +290,17 @@ class ContainerProbes:
             record.state = await self._redirects.restore(record.endpoint)
         if record.state is State.ACTIVE and record.failures >= TRIES:
             log.warning("%s cannot reach the DNS server, and asks its own", self._name_of(record.endpoint))
-            record.state = await self._redirects.suspend(record.endpoint, True)
+            record.state = await self._redirects.suspend(record.endpoint, is_suspended=True)
         elif record.state is State.SUSPENDED and not record.failures:
             log.info("%s reaches the DNS server again", self._name_of(record.endpoint))
-            record.state = await self._redirects.suspend(record.endpoint, False)
+            record.state = await self._redirects.suspend(record.endpoint, is_suspended=False)
 
     def _probed_server(self, endpoint: Endpoint) -> IPv4Address | IPv6Address:
         return self.server_of(endpoint) or self._redirects.resolver
 
     def server_of(self, endpoint: Endpoint) -> IPv4Address | IPv6Address | None:
         """The address that the container's applications ask; None if that is not known."""
-        if endpoint.engine.moves_interface:
+        if endpoint.engine.moves_interface:  # on a Docker network
             return DOCKER_RESOLVER
         resolvers = self._redirects.scope.resolvers_of(endpoint.container)
         if resolvers == ALWAYS:  # the container lists no server beyond the implicit ones
@@ -305,7 +315,8 @@ def _send(
 ) -> Probe | None:
     """Send a probe from inside a container. Call it in a new thread, because it enters the namespace.
 
-    Returns None if the probe cannot be sent at the moment.
+    Returns the socket for the reply, or the result if the container blocks the probe. Returns None if the
+    probe cannot be sent at the moment.
     """
     family = socket.AF_INET if server.version == 4 else socket.AF_INET6
     try:
@@ -321,8 +332,10 @@ def _send(
         client.connect((str(server), PORT))
         client.send(query)
     except OSError as error:  # the container's firewall refuses it, or it has no route
-        is_port_53_probe = query != PROBE  # a container may block port 53 itself, which is no failure
-        return None if shortage(error) else is_port_53_probe
+        if shortage(error):
+            return None
+        # ``PROBE`` has failed. The probe to port 53 passes, because it only tests the host's firewall.
+        return query != PROBE
     return client
 
 
@@ -335,6 +348,7 @@ def _has_address(endpoint: Endpoint) -> bool:
 
 
 def _receive(client: socket.socket) -> Probe:
+    """Whether tulle's server has replied; the socket itself while there is no reply."""
     try:
         reply = client.recv(512)
     except BlockingIOError:

@@ -23,7 +23,9 @@ from tulle.names.question import HEADER, parse, truncate
 log = logging.getLogger(__name__)
 
 USEFUL_RCODES = (int(dns.rcode.NOERROR), int(dns.rcode.NXDOMAIN))
-_TRUNCATED = 0x02
+# A DNS header begins with the id (bytes 0 and 1), the flags (2 and 3), and the number of questions (4 and 5).
+_RESPONSE, _TRUNCATED = 0x80, 0x02  # flags in byte 2
+_RCODE_BITS = 0x0F  # in byte 3
 
 
 class Exchange:
@@ -37,7 +39,8 @@ class Exchange:
     def __init__(self, query: bytes, port: int, tcp: bool, over_tcp: bool) -> None:
         self._query, self._port, self._allows_long_replies, self._over_tcp = query, port, tcp, over_tcp
         question = parse(query)
-        self._section, self._size = question.section.lower(), question.size
+        self._section = question.section.lower()  # a reply must repeat this question section
+        self._size = question.size  # the longest reply that the client accepts over UDP
         self._loop = asyncio.get_running_loop()
         self._sockets: dict[socket.socket, str] = {}  # the attempts over UDP, with their servers
         self._tasks: dict[asyncio.Task[None], str] = {}  # the attempts over TCP
@@ -59,7 +62,7 @@ class Exchange:
         return [*self._sockets.values(), *self._tasks.values()]
 
     def ask(self, server: str) -> None:
-        sent = secrets.token_bytes(2) + self._query[2:]
+        sent = secrets.token_bytes(2) + self._query[2:]  # the query with a random id
         if self._over_tcp:
             self._ask_over_tcp(server, sent)
             return
@@ -92,6 +95,7 @@ class Exchange:
         return self._replies.popleft() if self._replies else ("", None)
 
     def _receive(self, udp_socket: socket.socket, sent: bytes) -> None:
+        """Read a datagram. A reply or an error ends the attempt, and any other datagram is ignored."""
         reply, problem = None, None
         try:
             reply = udp_socket.recv(MAX_REPLY_SIZE)
@@ -108,6 +112,7 @@ class Exchange:
             self._add(server, reply, problem)
 
     def _close(self, udp_socket: socket.socket) -> str:
+        """End an attempt over UDP. Returns its server."""
         self._loop.remove_reader(udp_socket)
         udp_socket.close()
         return self._sockets.pop(udp_socket)
@@ -143,10 +148,10 @@ def is_reply(data: bytes, sent: bytes, section: bytes) -> bool:
 
     An error without a question is valid, too.
     """
-    if len(data) < HEADER or data[:2] != sent[:2] or not data[2] & 0x80:  # 0x80: a response
+    if len(data) < HEADER or data[:2] != sent[:2] or not data[2] & _RESPONSE:
         return False
     if data[4:6] == b"\0\0":  # no question
-        return data[3] & 15 not in USEFUL_RCODES
+        return (data[3] & _RCODE_BITS) not in USEFUL_RCODES
     return data[4:6] == b"\0\1" and data[HEADER : HEADER + len(section)].lower() == section
 
 

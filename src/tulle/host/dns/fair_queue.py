@@ -65,12 +65,14 @@ class FairQueue:
 
         It may also be refused later; then ``send`` gets the error.
         """
-        if self._count >= self._limit and not self._make_room(client):
-            return self._refuse(client, query)
+        if self._count >= self._limit:
+            has_room = self._make_room(client)
+            if not has_room:
+                return self._refuse(client, query)
         pending = _Query(query, send, forward)
         self._pending.setdefault(client, {})[pending] = None
         self._count += 1
-        if not self._waiting:
+        if not self._waiting:  # otherwise ``_start_some`` is already scheduled
             asyncio.get_running_loop().call_soon(self._start_some)
         self._waiting.setdefault(client, deque()).append(pending)
         return None
@@ -98,7 +100,8 @@ class FairQueue:
 
         Returns False, and does nothing, if ``client`` itself has an equal share of the queue or more.
         """
-        if len(self._pending.get(client, ())) * len(self._pending) >= self._count:
+        own_queries, clients = len(self._pending.get(client, ())), len(self._pending)
+        if own_queries * clients >= self._count:  # it has at least the average number
             return False
         busiest, query = self._drop_oldest()
         query.send(self._refuse(busiest, query.query))
@@ -118,11 +121,12 @@ class FairQueue:
         return busiest, query
 
     def _refuse(self, client: str, query: bytes) -> bytes:
+        """Count a refusal, and return the error reply."""
         now = time.monotonic()
         known = self._refusals.pop(client, None)
         number = known.number if known is not None and known.last > now - REMEMBERED_FOR else 0
         self._refusals[client] = Refusals(number + 1, now)
-        if len(self._refusals) > MAX_PENDING:
+        if len(self._refusals) > MAX_PENDING:  # forget the client whose last refusal is the oldest
             del self._refusals[next(iter(self._refusals))]
         return bare_error(query, dns.rcode.SERVFAIL)
 
@@ -134,7 +138,7 @@ class FairQueue:
             queries = self._waiting.pop(client)
             query = queries.popleft()
             if queries:
-                self._waiting[client] = queries
+                self._waiting[client] = queries  # at the end, behind all other clients
             query.task = self._tasks.spawn(query.forward())
             query.task.add_done_callback(partial(self._finished, client, query))
         if self._waiting:

@@ -13,7 +13,6 @@ import errno
 import socket
 import struct
 from collections.abc import Callable
-from contextlib import nullcontext, suppress
 from ipaddress import IPv4Address, IPv6Address, ip_address
 from typing import NamedTuple
 
@@ -44,9 +43,10 @@ _KEPT_FOR = 0.5
 
 _OUTSIDE = {4: "192.0.2.1", 6: "2001:db8::1"}  # addresses that only a default route covers
 _PROTOCOLS = {socket.SOCK_STREAM: socket.IPPROTO_TCP, socket.SOCK_DGRAM: socket.IPPROTO_UDP}
-# A conntrack request and its nested attributes (CTA_* in Linux's nfnetlink_conntrack.h).
-_GET = 1 << 8 | 1
-_GENERIC = struct.Struct("!BBH")
+_GET = (1 << 8) | 1  # the netlink message that reads one conntrack entry
+_GENERIC = struct.Struct("!BBH")  # ``struct nfgenmsg``: family, version, resource ID
+# The nested attributes of an entry (CTA_* in Linux's nfnetlink_conntrack.h). Each direction, _ORIGINAL and
+# _REPLY, has _ADDRESSES (_SOURCE, _DESTINATION) and _PROTOCOL (_NUMBER, _SOURCE_PORT, _DESTINATION_PORT).
 _ORIGINAL, _REPLY = 1, 2
 _ADDRESSES, _PROTOCOL = 1, 2
 _SOURCE, _DESTINATION = {4: 1, 6: 3}, {4: 2, 6: 4}  # by IP version
@@ -61,6 +61,7 @@ _NO_SERVER = frozenset(
         errno.EACCES,
     }
 )
+"""The errors of ``connect`` that mean that the server does not exist, or has no route."""
 
 
 class Flow(NamedTuple):
@@ -100,7 +101,7 @@ class OriginalServers:
         """``resolver`` is the address that gets the redirected queries."""
         self._resolver = resolver
         self._sockets: dict[_Key, _OpenSockets] = {}
-        self._opening: dict[_Key, asyncio.Task[None]] = {}
+        self._opening: dict[_Key, asyncio.Task[None]] = {}  # the running calls of ``_open``
         self._threads = asyncio.Semaphore(_MAX_THREADS)
 
     async def connect(
@@ -160,8 +161,8 @@ class OriginalServers:
             if not _is_only_on_tulle(locate):
                 return False
             with unredirected_socket(self._resolver.version, socket.SOCK_DGRAM) as trial:
-                if endpoint.engine.routed:
-                    trial.connect((_OUTSIDE[self._resolver.version], PORT))  # sends nothing
+                if endpoint.engine.routed:  # tulle has given it a default route
+                    trial.connect((_OUTSIDE[self._resolver.version], PORT))  # raises without a route
                 trial.connect((str(self._resolver), PORT))
                 trial.send(b"")  # raises if the container's firewall refuses it
             return True
@@ -197,14 +198,19 @@ class OriginalServers:
         return sockets
 
     async def _open(self, key: _Key) -> None:
+        """Open a batch of spare sockets. The first call for a container also opens its conntrack socket."""
         container, kind = key
         sockets = self._sockets.get(key)
 
         def work() -> _OpenSockets:
             found = sockets or _OpenSockets(NetlinkSocket(NETFILTER))
-            with suppress(OSError) if found.spare else nullcontext():  # an error matters only without a spare
+            had_spare = bool(found.spare)
+            try:
                 for _ in range(found.next_batch):
                     found.spare.append(unredirected_socket(self._resolver.version, kind))
+            except OSError:
+                if not had_spare:  # otherwise the waiting query can use a spare socket
+                    raise
             return found
 
         try:
@@ -233,7 +239,7 @@ class OriginalServers:
 def _is_only_on_tulle(locate: Locate) -> bool:
     """Whether all IPv4 addresses in the calling thread's namespace are on tulle networks."""
     with Rtnl() as rtnl:
-        addresses = [address.ip for address in rtnl.ipv4_addresses(0)]
+        addresses = [address.ip for address in rtnl.ipv4_addresses(index=0)]  # 0: of all interfaces
     return all(address.is_loopback or locate(address) for address in addresses)
 
 
@@ -264,9 +270,11 @@ def _original(
         + attribute(_SOURCE_PORT, struct.pack("!H", REDIRECTED_DNS))
         + attribute(_DESTINATION_PORT, struct.pack("!H", client[1]))
     )
-    flow = _nested(_REPLY, _nested(_ADDRESSES, ends) + _nested(_PROTOCOL, ports))
-    ((_, body),) = conntrack.request(_GET, ACK, _GENERIC.pack(netlink.FAMILY[version], 0, 0) + flow)
-    original = dict(attributes(dict(attributes(body[_GENERIC.size :]))[_ORIGINAL]))
+    search_key = _nested(_REPLY, _nested(_ADDRESSES, ends) + _nested(_PROTOCOL, ports))
+    ((_, body),) = conntrack.request(_GET, ACK, _GENERIC.pack(netlink.FAMILY[version], 0, 0) + search_key)
+
+    entry = dict(attributes(body[_GENERIC.size :]))
+    original = dict(attributes(entry[_ORIGINAL]))
     address = dict(attributes(original[_ADDRESSES]))[_DESTINATION[version]]
     found = dict(attributes(original[_PROTOCOL]))
     port, source_port = (int.from_bytes(found[end][:2]) for end in (_DESTINATION_PORT, _SOURCE_PORT))

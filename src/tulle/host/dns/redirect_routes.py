@@ -87,7 +87,12 @@ def description() -> list[object]:
 
     That ``repr`` must change only if the routes do.
     """
-    requests = [_loopback_route(0), *_routing_rules(0, socket.AF_INET), *_routing_rules(0, socket.AF_INET6)]
+    kind = 0  # no message type: these requests are never sent
+    requests = [
+        _loopback_route(kind),
+        *_routing_rules(kind, socket.AF_INET),
+        *_routing_rules(kind, socket.AF_INET6),
+    ]
     return [NO_ROUTE, *(replace(request, attributes=tuple(request.attributes)) for request in requests)]
 
 
@@ -98,7 +103,7 @@ def _loopback_route(kind: int, link: int | None = None) -> Request:
     a reply to a redirected query gets that address later, from conntrack. The unusual metric identifies the
     route for its removal.
     """
-    flags = netlink.CREATE | netlink.REPLACE if kind == netlink.NEWROUTE else 0
+    flags = (netlink.CREATE | netlink.REPLACE) if kind == netlink.NEWROUTE else 0
     fields = {"family": socket.AF_INET6, "dst_len": 128, "table": netlink.LOCAL_TABLE, "type": netlink.LOCAL}
     route = Request(kind, flags, fields, (), _UNCHANGED)
     return netlink.extend_route(route, destination="::1", metric=_LAST_RESORT_TABLE, link=link)
@@ -131,24 +136,26 @@ def add_last_resort(interface: str, with_ipv6: bool) -> None:
     with Rtnl() as rtnl:
         for family in _EVERYTHING if with_ipv6 else [socket.AF_INET]:
             route = netlink.on_link_route(index, _EVERYTHING[family], table=_LAST_RESORT_TABLE)
-            if family == socket.AF_INET6 or not _add_with_loopback_source(rtnl, route):
+            if family == socket.AF_INET:
+                _add_with_loopback_source(rtnl, route)
+            else:
                 rtnl.send([route])
             rtnl.send(_routing_rules(netlink.NEWRULE, family))
 
 
-def _add_with_loopback_source(rtnl: Rtnl, route: Request) -> bool:
-    """Add the route with the source address ``NO_ROUTE``, so that only redirected queries get anywhere.
+def _add_with_loopback_source(rtnl: Rtnl, route: Request) -> None:
+    """Add the route with the source address ``NO_ROUTE``. That is a loopback address, so only redirected
+    queries get anywhere.
 
-    Returns False if the kernel refuses that address because the loopback is down. Engines bring the loopback
-    up, so this happens only in a namespace from ``ip netns add``.
+    While the loopback is down, the kernel refuses that address, and the route is added without it. Engines
+    bring the loopback up, so this happens only in a namespace from ``ip netns add``.
     """
     try:
         rtnl.send([netlink.extend_route(route, source=str(NO_ROUTE))])
     except OSError as error:
         if error.errno != errno.EINVAL:
             raise
-        return False
-    return True
+        rtnl.send([route])
 
 
 @cache

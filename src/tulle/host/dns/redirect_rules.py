@@ -131,19 +131,24 @@ _CHAINS = (
     Chain("redirect", "output", "nat", -101),  # Docker's own redirection has -100
     Chain("source", "postrouting", "nat", 99),
 )
-# ``transport`` counts bits from the UDP header. The DNS id is at 64, and the first byte of flags at 80.
-_OVER_UDP = (match(field("udp", "dport"), _DNS), match(transport(80, 8), 1))
+# ``transport(offset, length)`` counts bits from the start of the transport header. A query over UDP has:
+#
+#     0            64       80          96       160
+#     | UDP header | DNS id | DNS flags | counts | name: each label's length (8 bits) and text, and then 0
+_DNS_ID, _DNS_FLAGS, _NAME = 64, 80, 160
+_ONLY_RECURSION_DESIRED = 1  # the first byte of flags in an ordinary query
+_OVER_UDP = (match(field("udp", "dport"), _DNS), match(transport(_DNS_FLAGS, 8), _ONLY_RECURSION_DESIRED))
 """Only queries that ask for recursion: resolvers that query authoritative servers are not redirected."""
-_PROBES = (match(field("udp", "dport"), _DNS), match(transport(64, 32), int.from_bytes(PROBE[:4])))
+_PROBES = (match(field("udp", "dport"), _DNS), match(transport(_DNS_ID, 32), int.from_bytes(PROBE[:4])))
 _UNLESS_DNS = [match(field("th", "dport"), _DNS, "!="), RETURN]
 """The first rule of the chains ``zones`` and ``redirect``, so that other traffic leaves them quickly."""
-_NAME = 160  # the offset of the queried name, in bits from the UDP header
 _ANY_CASE = int.from_bytes(b"\xff" + b"\xdf" * len(NEAREST))  # a mask that makes a label upper case
 _IF_NEAREST = (
     *_OVER_UDP,
     match(bits(transport(_NAME, 8 * len(NEAREST_LABEL)), _ANY_CASE), int.from_bytes(NEAREST_LABEL.upper())),
     jump(_NEAREST),
 )
+"""A rule that sends a query to the chain ``nearest`` if its first label is "nearest"."""
 _REFUSES_TCP = (
     match(field("tcp", "sport"), REDIRECTED_DNS),
     match(field("tcp", "sequence"), 0),  # the answer to the first packet
@@ -229,6 +234,7 @@ class Scope:
         resolvers: frozenset[IPv4Address | IPv6Address] | None,
         asked: Iterable[IPv4Address | IPv6Address],
     ) -> Self:
+        """The scope of a container with these resolvers, which has ``asked`` these servers."""
         foreign = [server for server in dict.fromkeys(asked) if cls(resolvers).excludes(server)]
         return cls(resolvers, frozenset(foreign[:MAX_FOREIGN]))
 
@@ -275,12 +281,14 @@ class _Protocol:
 
         After its own 8 bytes, the error quotes the IP and UDP headers of the refused packet.
         """
-        quoted, length = 8, self.server.max_prefixlen
+        quoted_ip = 8  # offsets in bytes
+        quoted_destination = quoted_ip + self.destination
+        quoted_port = quoted_ip + self.length + 2  # the destination port follows the source port
         return (
             match(field(self.icmp, "type"), "destination-unreachable"),
             match(field(self.icmp, "code"), "port-unreachable"),
-            match(transport(8 * (quoted + self.destination), length), int(self.server)),
-            match(transport(8 * (quoted + self.length + 2), 16), port),
+            match(transport(8 * quoted_destination, self.server.max_prefixlen), int(self.server)),
+            match(transport(8 * quoted_port, 16), port),
         )
 
 
@@ -293,10 +301,10 @@ def rules(resolver: IPv4Address, link_local: IPv6Address | None = None, zones: b
     A query that is already addressed to ``resolver`` is never redirected.
     """
     if link_local is None:
-        return [*_encoded(resolver, False, zones)]
+        return [*_encoded(resolver, ipv6=False, zones=zones)]
     return [
         message._replace(body=message.body.replace(_PLACEHOLDER.packed, link_local.packed))
-        for message in _encoded(resolver, True, zones)
+        for message in _encoded(resolver, ipv6=True, zones=zones)
     ]
 
 
@@ -316,8 +324,11 @@ def scope(servers: Scope) -> list[Message]:
         no_forwarder = [] if server.is_loopback else [_SERVING.is_stopped]
         verified.append([asked, *no_forwarder, jump(_VERIFIED)])
     exempt += [[_is_for(server), ACCEPT] for server in sorted(servers.foreign, key=str)]
-    # A TCP connection to an unknown server may not be DNS, and resolvers try UDP first.
-    exempt.append([ACCEPT] if servers.is_full else [match(meta("l4proto"), "tcp"), ACCEPT])
+    # The last rule is for unknown servers.
+    if servers.is_full:  # no further foreign server can be listed, so all unknown servers are exempt
+        exempt.append([ACCEPT])
+    else:  # exempt only TCP: such a connection may not be DNS, and DNS clients try UDP first
+        exempt.append([match(meta("l4proto"), "tcp"), ACCEPT])
     return _replace({_SCOPE: exempt, _RESOLVERS: verified})
 
 
@@ -333,6 +344,7 @@ def passthrough(servers: PassTo, program: int) -> list[Message]:
     if servers is PassTo.ALL:
         is_real_server = match(field("ip", "daddr"), FOR_HOST, "!=")  # only tulle answers at 127.0.53.53
         return _replace({_PASSTHROUGH: [[is_real_server, *exempt]], _REPLIES: []})
+    # ``PassTo.ANSWERING``: a reply adds its server to a set, and an ICMP error removes the server.
     answering = f"@{_ANSWERING.name}"
     # The destination address and port of the query that an ICMP error quotes after its own 8 bytes.
     quoted_server, quoted_port = transport(8 * 24, 32), transport(8 * 30, 16)
@@ -344,16 +356,24 @@ def passthrough(servers: PassTo, program: int) -> list[Message]:
     ]
     is_usable = match(field("ip", "daddr"), answering), match(field("ip", "saddr"), str(NO_ROUTE), "!=")
     chains = {_PASSTHROUGH: [[*is_usable, *exempt]], _REPLIES: replies}
-    return [*nft.encode(nft.contents(TABLE, (), (), [_ANSWERING])), *_replace(chains)]
+    return [*nft.encode(nft.contents(TABLE, chains=(), rules=(), sets=[_ANSWERING])), *_replace(chains)]
 
 
 def _dropped_without_lease() -> list[list[Expression]]:
     """The rules for ``PassTo.NEVER``: without a lease, drop the scope's queries, except single labels."""
     found = [[_ALIVE.runs, RETURN], [_GRACE.runs, RETURN], [jump(_SCOPE)]]
-    for length in range(1, _LONGEST_LABEL + 1):  # offsets are constants in nftables
-        is_last = match(transport(_NAME + 8 * (1 + length), 8), 0)
-        found.append([*_OVER_UDP, match(transport(_NAME, 8), length), is_last, RETURN])
+    found += [[*_OVER_UDP, *is_last, RETURN] for is_last in _is_last_label(_NAME, _LONGEST_LABEL)]
     return [*found, [DROP]]
+
+
+def _is_last_label(offset: int, longest: int) -> Iterator[list[Expression]]:
+    """Alternative conditions that the name ends with the label at this offset (in bits).
+
+    nftables cannot compute an offset, so there is one alternative for each length of the label.
+    """
+    for length in range(1, longest + 1):
+        after_label = offset + 8 * (1 + length)
+        yield [match(transport(offset, 8), length), match(transport(after_label, 8), 0)]
 
 
 def suspension(is_suspended: bool) -> list[Message]:
@@ -386,6 +406,7 @@ def _encoded(resolver: IPv4Address, ipv6: bool, zones: bool) -> Sequence[Message
     chains, found = [*_CHAINS], [*_lease(protocols), *_redirection(protocols), *_source(protocols)]
     if zones:
         chains.append(_ZONES)
+        # A query that passes through is in the daemon's zone, and must not be redirected.
         found = [("redirect", "", [match(_ZONE, _DAEMON_ZONE), RETURN]), *found, *_zones(protocols)]
     found.insert(0, ("redirect", "", _UNLESS_DNS))
     timers = [_ALIVE.declare(running=True), _GRACE.declare(), _SERVING.declare()]
@@ -398,6 +419,7 @@ def _lease(protocols: Sequence[_Protocol]) -> Iterator[Rule]:
     The redirection needs ``route_localnet``, which would let other machines reach the container's loopback
     addresses. The first rule drops such packets.
     """
+    ipv4 = protocols[0]
     outside = match(meta("iif"), _LOOPBACK_IFINDEX, "!=")
     yield "lease", "", [match(field("ip", "daddr"), prefix(LOOPBACK)), outside, DROP]
     yield "lease", "", [match(field("th", "dport"), _DNS), outside, _SERVING.start]
@@ -406,8 +428,8 @@ def _lease(protocols: Sequence[_Protocol]) -> Iterator[Rule]:
     renew, end = (_ALIVE.start, _GRACE.stop), (_GRACE.start, _ALIVE.stop)
     for port, change in ((RENEWED, renew), (ENDED, end)):
         ports = match(field("udp", "sport"), REDIRECTED_DNS), match(field("udp", "dport"), port)
-        yield "lease", "", [outside, protocols[0].has_server_as("saddr"), *ports, *change, DROP]
-    refusals = [(protocols[0], protocols[0].refuses_udp(_DNS))]  # for queries sent to port 53 directly
+        yield "lease", "", [outside, ipv4.has_server_as("saddr"), *ports, *change, DROP]
+    refusals = [(ipv4, ipv4.refuses_udp(_DNS))]  # for queries sent to port 53 directly
     for protocol in protocols:
         refusals += [(protocol, protocol.refuses_udp(REDIRECTED_DNS)), (protocol, _REFUSES_TCP)]
     for protocol, refusal in refusals:
@@ -419,14 +441,14 @@ def _lease(protocols: Sequence[_Protocol]) -> Iterator[Rule]:
 
 
 def _redirection(protocols: Sequence[_Protocol]) -> Iterator[Rule]:
-    yield "redirect", "", [match(meta("mark"), MARK), RETURN]
+    """The rules of the chains ``redirect`` and ``nearest``."""
+    yield "redirect", "", [match(meta("mark"), MARK), RETURN]  # the daemon's own queries
     over_tcp = [match(field("tcp", "dport"), _DNS)]
     yield from _select("redirect", protocols, [_OVER_UDP, over_tcp], _Protocol.to_server)
     # Drop ``nearest.LABEL``: a name whose second label, of any length, is its last.
-    second = _NAME + 8 * len(NEAREST_LABEL)
-    for length in range(1, _LONGEST_TLD + 1):  # offsets are constants in nftables
-        is_last = match(transport(second + 8 * (1 + length), 8), 0)
-        yield _NEAREST, "", [match(transport(second, 8), length), is_last, DROP]
+    second_label = _NAME + 8 * len(NEAREST_LABEL)
+    for is_last in _is_last_label(second_label, _LONGEST_TLD):
+        yield _NEAREST, "", [*is_last, DROP]
 
 
 def _zones(protocols: Sequence[_Protocol]) -> Iterator[Rule]:
@@ -456,7 +478,7 @@ def _select(
         for timer in (_ALIVE, _GRACE):
             yield chain, "", [protocol.matches(), *query, timer.runs, action(protocol)]
 
-    for protocol in protocols:
+    for protocol in protocols:  # probes come first, so that no exemption applies to them
         yield from while_leased(protocol, _PROBES)
     yield chain, "", [jump(_SCOPE)]
     yield chain, "", [jump(_SUSPENDED)]
@@ -484,4 +506,4 @@ def _source(protocols: Sequence[_Protocol]) -> Iterator[Rule]:
             is_redirected = match(field(transport_name, "dport"), REDIRECTED_DNS)
             yield "source", "", [to_server, is_redirected, protocol.from_container(unverified)]
         yield "source", "", [to_server, jump(_VERIFIED)]  # other ports
-        yield _VERIFIED, "", [protocol.matches(), protocol.from_container({})]
+        yield _VERIFIED, "", [protocol.matches(), protocol.from_container(ports={})]

@@ -51,7 +51,7 @@ class RedirectScope:
         """By namespace; missing if its files were not read yet."""
         self._pending: dict[str, set[Server]] = {}
         """By namespace: the unknown servers of the queries that wait in ``is_foreign``."""
-        self._reading = asyncio.Lock()
+        self._reading = asyncio.Lock()  # held while files are read, and ``_scopes`` is updated from them
 
     def use_filter(self, suffix_filter: SuffixFilter, may_pass_through: Callable[[Container], bool]) -> None:
         """Turn on the passthrough, by which queries for external names skip the daemon, in the containers for
@@ -106,7 +106,11 @@ class RedirectScope:
     def _is_classified(self, namespace: str, server: Server) -> bool:
         """Whether the scope already tells if this server is a resolver or foreign, without reading files."""
         scope = self._scopes.get(namespace)
-        return scope is not None and (not scope.excludes(server) or server in scope.foreign or scope.is_full)
+        if scope is None:
+            return False
+        may_be_resolver = not scope.excludes(server)
+        # A scope that ``is_full`` can list no more foreign servers, and treats all unknown servers as such.
+        return may_be_resolver or server in scope.foreign or scope.is_full
 
     async def _classify_pending(self) -> None:
         """Decide for the server of each waiting query whether it is a resolver or foreign."""
@@ -148,7 +152,7 @@ class RedirectScope:
 
         ``queried`` has these namespaces, each with the servers of its waiting queries, if there are any.
         """
-        containers = {
+        containers = {  # any one container of each namespace that still exists
             namespace: next(iter(self._endpoints[namespace].values())).container
             for namespace in queried
             if namespace in self._endpoints
@@ -188,13 +192,16 @@ class RedirectScope:
         return replace(scope, search=search, passthrough=self._pass_to(namespace, resolvers))
 
     def _pass_to(self, namespace: str, resolvers: Servers | None) -> PassTo:
-        """The servers that may get this namespace's queries for external names without the daemon."""
+        """The servers that may get this namespace's queries for external names without the daemon.
+
+        ``PassTo.NONE`` and ``NEVER`` both mean no servers. ``NEVER`` holds even while no daemon runs.
+        """
         endpoints = list(self._endpoints[namespace].values())
         if resolvers is not None and self.needs_daemon(endpoints[0].container, resolvers):
             return PassTo.NEVER
         if resolvers is None or not self._may_pass_through(endpoints[0].container):
             return PassTo.NONE
-        if all(endpoint.engine.moves_interface for endpoint in endpoints):
+        if all(endpoint.engine.moves_interface for endpoint in endpoints):  # only on Docker networks
             return PassTo.ALL
         # The daemon may ask the host's servers in place of Podman's defaults, so it must see these queries.
         return PassTo.NONE if are_podman_defaults(resolvers) else PassTo.ANSWERING

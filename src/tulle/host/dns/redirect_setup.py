@@ -77,7 +77,8 @@ def install(
             link_local = redirect_routes.prepare_ipv6(interface)
         except OSError as error:  # for example while the interface is down
             log.info("DNS queries of a container over IPv6 are not redirected: %s", error.strerror)
-    table = _REPLACE if TABLE in tables else _CREATE  # replacing it takes longer
+    is_first_install = TABLE not in tables
+    table = _CREATE if is_first_install else _REPLACE  # replacing it takes longer
     changes = redirect_rules.scope(scope) if scope is not None else []
     if _SUSPENDED in tables:
         changes += redirect_rules.suspension(True)
@@ -90,7 +91,7 @@ def install(
             raise
         nft.send([*table, *redirect_rules.rules(resolver, link_local, zones=False), *changes])
         _report_missing_zones()
-    if TABLE not in tables and sysctl.read(_ROUTE_LOCALNET) == "1":
+    if is_first_install and sysctl.read(_ROUTE_LOCALNET) == "1":  # later, tulle itself has turned it on
         nft.apply_here([nft.table("add", _LOCALNET_BEFORE, "ip")])
     sysctl.assign(_ROUTE_LOCALNET, "1")
     if interface is not None:
@@ -115,12 +116,14 @@ def _send_with_passthrough(changes: list[Message], scope: Scope | None, program:
     """Send these changes, in one transaction with the scope's passthrough if that is possible."""
     if scope is None:
         nft.send(changes)
-    elif _try_send(changes, scope.passthrough, program):
-        if scope.passthrough.needs_filter:
-            failures.resolved(Code.DNS_PASSTHROUGH_OFF)
-    else:  # the kernel lacks xt_bpf; any other error is raised here
+        return
+    was_accepted = _try_send(changes, scope.passthrough, program)
+    if not was_accepted:
+        # Retry without the passthrough. If that raises too, the cause was not a missing xt_bpf.
         nft.send([*changes, *redirect_rules.passthrough(PassTo.NONE, program)])
         _report_missing_match()
+    elif scope.passthrough.needs_filter:  # the rules with xt_bpf work
+        failures.resolved(Code.DNS_PASSTHROUGH_OFF)
 
 
 def _try_send(changes: list[Message], servers: PassTo, program: int) -> bool:
@@ -182,7 +185,7 @@ def suspend(is_suspended: bool) -> State:
 def fingerprint(resolver: IPv4Address) -> str:
     """A text that changes with what ``install`` adds to containers. A daemon with another fingerprint than
     its predecessor reinstalls all redirections."""
-    rules = redirect_rules.rules(resolver, IPv6Address("fe80::1"))
+    rules = redirect_rules.rules(resolver, IPv6Address("fe80::1"))  # stands for any container's address
     routes = redirect_routes.description()
     return hashlib.sha256(repr((rules, routes)).encode()).hexdigest()[:16]
 
@@ -190,11 +193,11 @@ def fingerprint(resolver: IPv4Address) -> str:
 def remove() -> None:
     """Remove the rules and routes, and restore ``route_localnet``. The flag of ``refuse`` stays."""
     tables = nft.table_names()
-    if _LOCALNET_BEFORE in tables:
+    # A missing table alone does not show that ``install`` never ran: another process may have removed it.
+    was_never_installed = _REFUSED in tables and TABLE not in tables
+    if _LOCALNET_BEFORE in tables:  # the setting is the user's, and stays on
         nft.apply_here([nft.table("delete", _LOCALNET_BEFORE, "ip")])
-    elif TABLE in tables or _REFUSED not in tables:
-        # ``install`` has turned the setting on, even if another process has removed the table since. Only a
-        # container that is refused and has no table never got the setting.
+    elif not was_never_installed:
         sysctl.assign(_ROUTE_LOCALNET, "0")
     nft.send([*_REMOVE, *nft.encode(nft.removal(_SUSPENDED))])
     redirect_routes.remove()

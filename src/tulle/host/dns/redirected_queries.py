@@ -9,14 +9,15 @@ answer is forwarded from inside the container to its original server. The terms:
 - The *original server* is the server that the container asked, such as Docker's resolver. The container's
   conntrack entry (``flow``) tells its address.
 - The *host's servers* (``upstream``) are the servers in the host's resolv.conf.
+- A *relative* name, such as ``web.1``, may be either tulle's or another server's. ``ours`` is tulle's answer.
+- A ``client`` is the query's source address and port. ``kind`` tells UDP from TCP.
 
 A UDP query that has no immediate answer takes these steps; TCP takes the same from step 2 on:
 
 1. ``_forward`` hands external names for Docker's resolver to ``DockerRelay``, and queues all other queries.
 2. ``_forward_over_udp`` relays a foreign query. Otherwise it waits until this host can tell whether the name
    is tulle's, and answers if so.
-3. ``_ask_others_first`` handles names that may be either tulle's or another server's, such as ``web.1``: it
-   asks that server, and chooses between both answers.
+3. ``_ask_others_first`` asks the other server, and for a relative name chooses between both answers.
 4. ``_ask_original`` asks the original server. It asks the host's servers instead if the original server does
    not exist, or is only Podman's public default. For a container with an internet gateway, the gateway
    (``upstream.gateway``) answers what the host's servers would, even if the query was for Docker's resolver.
@@ -102,9 +103,9 @@ class RedirectedQueries:
     async def start(self) -> None:
         """Open the port. Raises UserError if that fails."""
         udp, tcp = bind_kept(str(self._resolver), REDIRECTED_DNS)
-        unverified = UNVERIFIED_PORTS.start
-        self.udp = UdpPort(udp, self._answers, self._forward, unverified)
-        self.tcp = TcpPort(tcp, self._answers, self._forward_over_tcp, unverified)
+        # Queries from these source ports may be foreign, so they are forwarded even if tulle has an answer.
+        self.udp = UdpPort(udp, self._answers, self._forward, deferred_from=UNVERIFIED_PORTS.start)
+        self.tcp = TcpPort(tcp, self._answers, self._forward_over_tcp, deferred_from=UNVERIFIED_PORTS.start)
         self.udp.on_answer = self._answered
         self.tcp.start()
         self.udp.start()
@@ -161,7 +162,8 @@ class RedirectedQueries:
             or client[1] in UNVERIFIED_PORTS  # perhaps a foreign query
         ):
             return False
-        # Every container has the resolvers in ``ALWAYS``, so equality means that it has none of its own.
+        # Docker's resolver has only an IPv4 address. Every container has the resolvers in ``ALWAYS``, so
+        # equality means that it has none of its own.
         return self._resolver.version == 4 and self._scope.resolvers_of(endpoint.container) == ALWAYS
 
     def _enqueue(self, query: bytes, send: Send, client: Address) -> bytes | None:
@@ -183,7 +185,7 @@ class RedirectedQueries:
                 reply = await _ask_without_nearest(query, partial(self._ask_original, client=client))
             elif not isinstance(reply, bytes):
                 reply = await self._ask_others_first(query, client)
-        except TimeoutError:
+        except TimeoutError:  # the client gets no reply, as if it had asked that server itself
             return
         send(reply)
 
@@ -199,6 +201,7 @@ class RedirectedQueries:
             return False
         if await self._scope.is_foreign(endpoint.container, flow.server):
             return True
+        # The container lists that server. The remaining test is slow, because it enters the container.
         if flow.server.is_loopback or self._answers.is_external(query, source.packed):
             return False
         return await self._originals.is_from_forwarder(endpoint, flow, kind)
@@ -219,9 +222,9 @@ class RedirectedQueries:
             return await self._ask_others(query, client)
         ask = partial(self._ask_original, client=client)
         # The name may be tulle's with one of the container's search domains appended.
-        if searched := await self._search.answer(self._answers, query, client, False, ask):
+        if searched := await self._search.answer(self._answers, query, client, tcp=False, ask=ask):
             return searched
-        ours = self._answers.answer_relative(query, source, tcp=False)  # None unless it is like ``web.1``
+        ours = self._answers.answer_relative(query, source, tcp=False)  # None unless the name is relative
         try:
             async with asyncio.timeout(TIMEOUT_IF_KNOWN if ours else None):
                 reply = self._better_reply(await self._ask_others(query, client), ours)
@@ -239,7 +242,7 @@ class RedirectedQueries:
             known = answer(query, source)
             if isinstance(known, bytes):
                 return known
-            if known is Verdict.FORWARD:  # a name like ``web.1`` may have arrived by now
+            if known is Verdict.FORWARD:  # a relative name may have arrived by now
                 reply = self._answers.answer_relative(query, source, tcp) or reply
         return reply
 
@@ -265,9 +268,9 @@ class RedirectedQueries:
                 return await self._ask_host_servers(query, client, tcp=False)
             with closing(server):
                 return answer_to(query, await _exchange(server, query))
-        except TimeoutError:
+        except TimeoutError:  # it is an OSError, but must not become SERVFAIL below
             raise
-        except ConnectionRefusedError:
+        except ConnectionRefusedError:  # the original server does not exist
             return await self._replace_server(query, client, tcp=False)
         except (OSError, UserError) as problem:
             log.debug("a query of %s could not be forwarded: %s", client[0], problem)
@@ -281,12 +284,12 @@ class RedirectedQueries:
             return
         known = await when_known(self._answers.answer_tcp, query, client)
         ask = partial(self._first_reply_over_tcp, client=client)
-        if known is Verdict.FORWARD_PLAIN:
+        if known is Verdict.FORWARD_PLAIN:  # ``nearest.NAME``, as over UDP
             known = await _ask_without_nearest(query, ask)
         if isinstance(known, bytes):
             yield known
             return
-        if searched := await self._search.answer(self._answers, query, client, True, ask):
+        if searched := await self._search.answer(self._answers, query, client, tcp=True, ask=ask):
             yield searched
             return
         source = address_of(client).packed
@@ -309,7 +312,10 @@ class RedirectedQueries:
     async def _ask_others_over_tcp(
         self, query: bytes, client: Address, is_foreign: bool = False
     ) -> AsyncGenerator[bytes]:
-        """Like ``_ask_others``. ``is_foreign``: see ``_is_foreign``. Raises OSError and EOFError."""
+        """``_ask_others`` and ``_ask_original`` for TCP. Raises OSError and EOFError.
+
+        If the query ``is_foreign``, no other server replaces the original server.
+        """
         if await self._must_stay_inside(query, client, socket.SOCK_STREAM):
             yield bare_error(query, dns.rcode.SERVFAIL)
             return
@@ -350,7 +356,8 @@ class RedirectedQueries:
         if endpoint is None or (gateway := self._upstream.gateway_for(endpoint)) is None:
             return None
         flow = await self._originals.flow(endpoint.container, client, kind)
-        return await gateway.forward(endpoint, flow and flow.server, query, kind is socket.SOCK_STREAM)
+        server = flow.server if flow is not None else None  # None: the host's servers
+        return await gateway.forward(endpoint, server, query, kind is socket.SOCK_STREAM)
 
     async def _must_stay_inside(self, query: bytes, client: Address, kind: socket.SocketKind) -> bool:
         """Whether no server may get this query, because the container is only on internal networks.
@@ -366,8 +373,10 @@ class RedirectedQueries:
         if endpoint is None:
             return True
         flow = await self._originals.flow(endpoint.container, client, kind)
-        if (flow is not None and flow.server != DOCKER_RESOLVER) or self._has_chosen_dns(endpoint):
+        has_asked_other_server = flow is not None and flow.server != DOCKER_RESOLVER
+        if has_asked_other_server or self._has_chosen_dns(endpoint):
             return False
+        # ``stays_inside`` knows only tulle's networks. Another network of the container may not be internal.
         return await self._originals.has_only_tulle_networks(endpoint, self._locate)
 
     async def _is_podman_default(self, client: Address, kind: socket.SocketKind) -> bool:
@@ -405,7 +414,7 @@ class RedirectedQueries:
             return ours
         records = [record for records in message.answer for record in records if record.rdtype == A]
         is_only_local = records and all(self._locate(IPv4Address(record.address)) for record in records)
-        return ours if is_only_local or message.rcode() else reply
+        return ours if is_only_local or message.rcode() != dns.rcode.NOERROR else reply
 
     async def _replace_server(self, query: bytes, client: Address, tcp: bool) -> bytes:
         """The answer of the host's servers, because the original server does not exist.
@@ -492,7 +501,8 @@ async def _ask_without_nearest(query: bytes, ask: Callable[[bytes], Awaitable[by
 
 
 def _rcode(reply: bytes) -> int:
-    return reply[3] & 15
+    """The response code in a DNS header."""
+    return reply[3] & 0x0F
 
 
 async def _exchange(server: socket.socket, query: bytes) -> bytes:

@@ -37,7 +37,7 @@ from tulle.problems import Code
 log = logging.getLogger(__name__)
 
 _LENGTH = 40  # the bytes of a suffix that a key holds
-_KEY = struct.Struct(f"=I{_LENGTH}s")
+_KEY = struct.Struct(f"=I{_LENGTH}s")  # the length in bits, and the bytes
 _MAP = Layout("tulle_suffixes", Codec(_KEY.size, bytes, bytes), number("Q", int))
 _KEPT_MAPS = _MAP.name, "tulle_queried"  # the second has the time of the first query for each name
 _COMPLETE = _KEY.pack(8 * _LENGTH, b"")
@@ -66,11 +66,12 @@ class SuffixFilter:
         stored_host, *map_ids = applied.get(_RECORD).split(" ")
         compiled = (files("tulle.host.bpf") / "dns.bpf.o").read_bytes()
         with BpfObject(compiled) as programs, ExitStack() as descriptors:
-            found = {}
+            found = {}  # the previous daemon's maps, which the new program takes over
             with suppress(FileNotFoundError, ValueError):  # the maps are gone, or the record is damaged
                 for name, map_id in zip(_KEPT_MAPS, map_ids, strict=False):
                     fd = libbpf().call("bpf_map_get_fd_by_id", int(map_id))
                     descriptors.callback(os.close, fd)
+                    # After a reboot, the id may belong to another map.
                     if stored_host == host and _info(fd).name == name.encode():
                         found[name] = FoundMap(fd, programs.shape(name))
             programs.load(found)
@@ -104,11 +105,12 @@ class SuffixFilter:
         for external.
         """
         is_complete = self.add(suffixes)
-        for key in () if keep_others else self._keys - set(map(_key, suffixes)):
-            self._map.delete(key)
-            self._keys.remove(key)
+        if not keep_others:
+            for key in self._keys - set(map(_key, suffixes)):
+                self._map.delete(key)
+                self._keys.remove(key)
         if is_complete and self._map.get(_COMPLETE) is None:
-            self._map.set(_COMPLETE, 0)
+            self._map.set(_COMPLETE, 0)  # complete, but not confirmed yet
             failures.resolved(_MAP.name)
         return is_complete
 
@@ -135,7 +137,8 @@ def report_unused(work: Hashable, cause: object, remedy: str) -> None:
 
 def _key(suffix: bytes) -> bytes:
     """The key of a suffix in the longest-prefix trie: its bytes reversed, in lower case, and truncated."""
-    folded = bytes(byte | 0x20 for byte in reversed(suffix[:-1]))[:_LENGTH]
+    without_root = suffix[:-1]  # a name in wire form ends with a zero byte
+    folded = bytes(byte | 0x20 for byte in reversed(without_root))[:_LENGTH]  # that bit makes lower case
     return _KEY.pack(8 * len(folded), folded)
 
 

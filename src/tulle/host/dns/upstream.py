@@ -36,6 +36,8 @@ ROUNDS = 2
 AVOIDED_FOR = 30.0
 """Seconds for which a server that did not answer is tried last."""
 
+_RCODE_BYTE, _RCODE_BITS = 3, 0x0F  # the response code's place in a DNS header
+
 _ROOT_SERVERS = dns.message.make_query(".", dns.rdatatype.NS).to_wire()
 """A query that every server can answer."""
 
@@ -101,13 +103,16 @@ class Upstream:
         return all(server in self._avoided_until for server in self.servers())
 
     def _in_order(self, content: ResolvConf) -> list[str]:
+        """The servers except tulle's own, with the avoided servers last. Drops expired avoidances."""
         now = time.monotonic()
         self._avoided_until = {server: until for server, until in self._avoided_until.items() if until > now}
         servers = [server for server in content.servers if not self._is_self(server)]
         return sorted(servers, key=self._avoided_until.__contains__)
 
     def _next_servers(self, content: ResolvConf) -> list[str]:
-        """All servers. With the option ``rotate``, each call begins with the next server."""
+        """All servers. With the option ``rotate``, each call begins with the next server, but avoided
+        servers stay last.
+        """
         servers = self._in_order(content)
         if servers and "rotate" in content.options:
             first = next(self._rotations) % len(servers)
@@ -133,11 +138,12 @@ class Upstream:
         list.
         """
         servers, deadline = self.servers(), time.monotonic() + seconds
-        with Exchange(_ROOT_SERVERS, self.port, False, self._file.current().over_tcp) as exchange:
+        over_tcp = self._file.current().over_tcp
+        with Exchange(_ROOT_SERVERS, self.port, tcp=False, over_tcp=over_tcp) as exchange:
             for server in servers:
                 exchange.ask(server)
             for _ in servers:
-                _, reply = await exchange.next(deadline)
+                _, reply = await exchange.next(deadline)  # None: unreachable, or the deadline has passed
                 if reply is not None:
                     return []
         return servers
@@ -149,26 +155,31 @@ class Upstream:
         """
         started = time.monotonic()
         deadline = started + max(self._timeout, content.timeout)
-        waiting = deque(servers * ROUNDS)
-        error = None
+        to_ask = deque(servers * ROUNDS)
+        error_reply = None
         with Exchange(query, self.port, tcp, content.over_tcp) as exchange:
-            while (waiting or exchange.asked) and (now := time.monotonic()) < deadline:
-                if waiting:
-                    exchange.ask(waiting.popleft())
-                server, reply = await exchange.next(min(deadline, now + NEXT_AFTER) if waiting else deadline)
-                if reply is not None and reply[3] & 15 in USEFUL_RCODES:  # the header's RCODE
+            # ``exchange.asked`` has the servers that were asked, and have not replied yet.
+            while (to_ask or exchange.asked) and (now := time.monotonic()) < deadline:
+                if to_ask:
+                    exchange.ask(to_ask.popleft())
+                wait_until = min(deadline, now + NEXT_AFTER) if to_ask else deadline
+                server, reply = await exchange.next(wait_until)
+                if not server:  # no attempt has ended in that time
+                    continue
+                if reply is None:  # the server is unreachable
+                    self._avoid(server)
+                elif (reply[_RCODE_BYTE] & _RCODE_BITS) in USEFUL_RCODES:
                     self._answered(server)
                     self._avoid_slow(exchange.asked, started)
                     return reply
-                if server and reply is None:
-                    self._avoid(server)
-                error = reply or error
-                waiting = deque(other for other in waiting if other != server)
+                else:
+                    error_reply = reply
+                to_ask = deque(other for other in to_ask if other != server)  # it has failed: no retry
             self._avoid_slow(exchange.asked, started)
-        return error
+        return error_reply
 
     def _avoid_slow(self, asked: Iterable[str], since: float) -> None:
-        """Try those servers last that have not replied for ``NEXT_AFTER`` seconds.
+        """Try the ``asked`` servers last, if their query began (``since``) at least ``NEXT_AFTER`` ago.
 
         A server that has answered another query in that time is spared, because some names just take long.
         """
