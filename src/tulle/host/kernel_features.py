@@ -74,8 +74,9 @@ async def missing(is_first_start: bool = False) -> list[MissingFeature]:
     without the kernel data path.
     """
     found = await run_in_new_thread(_missing)
-    if is_first_start and all(feature.name != _EBPF.name for feature in found):
-        return [msgspec.structs.replace(each, cost="") for each in found]
+    has_ebpf = all(feature.name != _EBPF.name for feature in found)
+    if is_first_start and has_ebpf:
+        return [msgspec.structs.replace(each, cost="") for each in found]  # without a cost, it is ``needed``
     return found
 
 
@@ -96,7 +97,8 @@ async def notes() -> list[str]:
     found = await missing(is_first_start=True)
     if any(feature.needed for feature in found):
         return []
-    found = found or await run_in_new_thread(_refused_programs)
+    if not found:  # the kernel has eBPF, but its verifier may still refuse tulle's programs
+        found = await run_in_new_thread(_refused_programs)
     has_kernel_path = not found  # the kernel data path needs every feature that was tested so far
     optional = (*_WITH_KERNEL_PATH, *_OPTIONAL) if has_kernel_path else _OPTIONAL
     found += await run_in_new_thread(lambda: _probe(optional))
@@ -155,7 +157,8 @@ def _explained(feature: MissingFeature, error: OSError) -> MissingFeature:
 
 def _in_user_namespace() -> bool:
     uid_map = Path("/proc/self/uid_map")
-    return path_exists(uid_map) and uid_map.read_text().split() != ["0", "0", str(2**32 - 1)]
+    all_users_unchanged = ["0", "0", str(2**32 - 1)]  # the map of the machine's initial namespace
+    return path_exists(uid_map) and uid_map.read_text().split() != all_users_unchanged
 
 
 def _in_fips_mode() -> bool:

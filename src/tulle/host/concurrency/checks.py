@@ -37,6 +37,9 @@ class Check:
 
     ``what`` names the check in the log. A repeated error is logged once, and reported in ``status`` after
     ``REPORT_DELAY``. Errors of the ``expected`` types are retried too, but only logged at debug level.
+
+    The loop alternates between three states: it waits for ``_due``, then for ``_debounced`` if there was a
+    request, and then it calls ``work``.
     """
 
     phase = 0.0
@@ -61,7 +64,7 @@ class Check:
         """Set by a request or a timer; ends the wait between two calls."""
         self._debounced = asyncio.Event()
         """Set by a timer or by ``catch_up``; ends the debouncing that follows a request."""
-        self._requested = False
+        self._requested = False  # whether a request has arrived since the last call began
         self._is_running = False
         self._waiters: list[asyncio.Future[bool]] = []
         """The callers of ``catch_up``. Each waits for a call of ``work`` that begins after its request."""
@@ -116,7 +119,7 @@ class Check:
         while True:
             self.was_requested, self._requested = self._requested, False
             self._due.clear()
-            served = len(self._waiters)  # waiters that arrive during this call wait for the next call
+            waiter_count = len(self._waiters)  # waiters that arrive during this call wait for the next call
             try:
                 result = self._work()
                 pause = await result if isinstance(result, Awaitable) else result
@@ -130,7 +133,7 @@ class Check:
                 self._report(error)
                 last_error, pause = repr(error), backoff
                 backoff = min(2 * backoff, self._longest)
-            self._wake(served, succeeded=not last_error)
+            self._wake(waiter_count, succeeded=not last_error)
             if pause is None and not self._requested:
                 return
             await self._wait(pause)
@@ -150,7 +153,8 @@ class Check:
         loop = asyncio.get_running_loop()
         now, timer = loop.time(), None
         if seconds is not None and seconds >= _LONG_PAUSE:
-            timer = loop.call_at(self.phase + math.floor(now + seconds - self.phase), self._due.set)
+            whole_second = math.floor(now + seconds - self.phase)
+            timer = loop.call_at(whole_second + self.phase, self._due.set)
         elif seconds is not None:
             timer = loop.call_later(seconds, self._due.set)
         try:
@@ -158,8 +162,9 @@ class Check:
         finally:
             if timer is not None:
                 timer.cancel()
-        if self._requested and not self._waiters:
-            await self._debounce_for(max(self._debounce, now + self._pace - loop.time()))
+        if self._requested and not self._waiters:  # callers of ``catch_up`` must not be delayed
+            rest_of_pace = now + self._pace - loop.time()  # ``now`` is about when the last call ended
+            await self._debounce_for(max(self._debounce, rest_of_pace))
 
     async def _debounce_for(self, seconds: float) -> None:
         """Like ``asyncio.sleep``, but ``catch_up`` ends the sleep early."""

@@ -6,6 +6,9 @@ attaches the programs there, or finds a reason why the fast path is unsafe. The 
 only the event loop writes its result to the map. So a slow survey cannot allow a neighbour that has gone
 meanwhile.
 
+The map's keys are IPv4 addresses. So a neighbour with an IPv6 address is listed under a *stand-in*, an IPv4
+placeholder.
+
 A new IPsec policy must apply before the next survey. So an eBPF program counts the policy changes in
 ``IPSEC_CHANGES``, and the fast path is off while ``IPSEC_SURVEYED`` differs. The daemon copies the count
 there after each survey.
@@ -86,7 +89,7 @@ class FastPath:
         self._bridge, self._port, self._invalidate = bridge, port, invalidate
         self._settings = programs.map(SETTINGS)
         undo.callback(self._settings.close)
-        self._allowed = programs.map(NEIGHBOURS)
+        self._allowed = programs.map(NEIGHBOURS)  # the map: the neighbours that may use the fast path
         undo.callback(self._allowed.close)
         self._ipsec_counts = programs.map(IPSEC_COUNTS)
         undo.callback(self._ipsec_counts.close)
@@ -99,8 +102,7 @@ class FastPath:
         """Why the fast path is off for all neighbours; "" if it is not."""
         self._tables = Tables()
         self._neighbours: dict[str, Hop] = {}  # the VXLAN hops in ``_tables``, by remote address
-        self._stand_ins: dict[str, str] = {}
-        """The map's keys are IPv4 addresses. This has the placeholder for each neighbour's IPv6 address."""
+        self._stand_ins: dict[str, str] = {}  # by the IPv6 address of a neighbour
         self._survey: Survey = {}
         """The survey that the map ``_allowed`` reflects."""
         self._ipsec_watch: Notifications | None = None
@@ -120,7 +122,7 @@ class FastPath:
             self._why_off = "" if enabled else "--no-bypass"
         except OSError as error:
             self._why_off = _failure(error)
-        await self.reconcile()
+        await self.reconcile()  # even if it is off: this detaches the previous daemon's programs
         if not self._why_off:
             self._task = asyncio.create_task(self._check.run(immediately=False))
 
@@ -142,11 +144,10 @@ class FastPath:
         self._tables = tables
         hops = (*tables.direct.values(), *tables.routes.values())
         old_stand_ins, self._stand_ins = self._stand_ins, stand_ins(tables)
-        # A neighbour on IPv6 (":") is left out until it has a stand-in.
         neighbours = {
             hop.remote_ip: hop
             for hop in hops
-            if hop.transport is TransportKind.VXLAN and ":" not in self._map_key(hop.remote_ip)
+            if hop.transport is TransportKind.VXLAN and self._has_map_key(hop.remote_ip)
         }
         if neighbours != self._neighbours or old_stand_ins != self._stand_ins:
             self._neighbours = neighbours
@@ -163,13 +164,15 @@ class FastPath:
         hop = self._tables.routes.get(peer)
         if hop is None or hop.transport is not TransportKind.VXLAN:
             return None
-        uplink = self._why_off or self._survey.get(hop.remote_ip, _NOT_CHECKED)
+        if self._why_off:
+            return self._why_off
+        uplink = self._survey.get(hop.remote_ip, _NOT_CHECKED)
         if isinstance(uplink, str):  # a reason instead of an uplink
             return uplink
         if self._ipsec_counts.get(IPSEC_CHANGES) != self._ipsec_counts.get(IPSEC_SURVEYED):
             return _NOT_CHECKED
         entry = self._allowed.get(self._map_key(hop.remote_ip))
-        if entry is None or not entry.departed:  # the eBPF program sets ``departed``
+        if entry is None or not entry.departed:  # the eBPF program sets it at the first such packet
             return f"no tunnel packet has left through {uplink.name} unchanged yet"
         return ""
 
@@ -182,6 +185,10 @@ class FastPath:
 
     def _map_key(self, address: str) -> str:
         return self._stand_ins.get(address, address)
+
+    def _has_map_key(self, address: str) -> bool:
+        """False for an IPv6 address that has no stand-in yet."""
+        return ":" not in self._map_key(address)
 
     def _write_allowed(self, survey: Survey) -> None:
         """Update the map, so that it has exactly the current neighbours for which the survey has found an
@@ -212,7 +219,7 @@ class FastPath:
     def _survey_host(self, neighbours: Mapping[str, Hop]) -> Survey:
         """Make a survey, and detach the programs from interfaces that are no longer uplinks. Blocking."""
         with self._lock:
-            if not self._programs:
+            if not self._programs:  # closed
                 return {}
             try:
                 survey = self._find_uplinks(neighbours) if neighbours and not self._why_off else {}

@@ -59,6 +59,8 @@ class AllowedAddress(NamedTuple):
     address: bytes
 
 
+_ALL_VETHS = 0  # as ``AllowedAddress.ifindex``
+
 GUARDS = Layout("guards", number("I", int), fields("6s2x4s4sI4x", Guard))
 GUARDED = Layout("guarded", fields("I2s2x4s", AllowedAddress), number("B", int))
 OWNED = Layout("owned", Codec[bytes](4, bytes, bytes), fields("32s4s", OwnedBlock))
@@ -117,11 +119,11 @@ class AntiSpoofingMaps:
     def share(self, addresses: Mapping[NetworkNumber, Iterable[IPv4Address]]) -> None:
         """Set the addresses that all containers of a network may use besides their own."""
         wanted = {
-            AllowedAddress(0, _network(number), address.packed)
+            AllowedAddress(_ALL_VETHS, _network(number), address.packed)
             for number, shared in addresses.items()
             for address in shared
         }
-        present = self._allowed[0].copy()
+        present = self._allowed[_ALL_VETHS].copy()
         self._allow(wanted - present)
         self._disallow(present - wanted)
 
@@ -145,7 +147,7 @@ class AntiSpoofingMaps:
 
     def ifindexes(self) -> set[int]:
         """All veths that have an entry in ``guards`` or ``guarded``."""
-        return {ifindex for ifindex, _ in self._guards.items()} | self._allowed.keys() - {0}
+        return {ifindex for ifindex, _ in self._guards.items()} | (self._allowed.keys() - {_ALL_VETHS})
 
     def forget(self, ifindexes: Iterable[int]) -> None:
         """Remove these veths, which no longer exist."""

@@ -29,13 +29,15 @@ GATEWAY_MAC = "76:6e:00:00:00:00"
 NOBODY = ShortId(SHORT_IDS)
 """A short id that no host has. The kernel drops the packets of an entry with this value."""
 _MAPPED = bytes(10) + b"\xff\xff"  # the prefix of IPv4 addresses that are mapped to IPv6
+_MAPPED_BITS = 8 * len(_MAPPED)
+_NETWORK_BITS = 32  # of the network's number and its padding, which a key's prefix length includes
 
 
 def is_gateway(mac: bytes) -> bool:
     """Whether this is ``GATEWAY_MAC`` with any network's number, and so stands for another
     host's IP stack.
     """
-    return mac[:2] == b"\x76\x6e" and not any(mac[4:])
+    return mac[:2] == b"\x76\x6e" and not any(mac[4:])  # bytes 2 and 3 are the network's number
 
 
 class Destination(NamedTuple):
@@ -48,18 +50,21 @@ class Destination(NamedTuple):
 
 
 def _pack(to: Destination) -> bytes:
-    """An LPM trie key: the prefix length, the network's number padded to 32 bits, and the address as IPv6."""
+    """A key of a longest-prefix (LPM) trie. Its bytes are:
+
+    0-3 prefix length, 4-5 network number, 6-7 padding, 8-23 address as IPv6
+    """
     length, address = to.prefix.prefixlen, to.prefix.network_address.packed
     if to.prefix.version == 4:
-        length, address = length + 96, _MAPPED + address
-    return (32 + length).to_bytes(4, "little") + to.network.to_bytes(2, "big") + bytes(2) + address
+        length, address = length + _MAPPED_BITS, _MAPPED + address
+    return (_NETWORK_BITS + length).to_bytes(4, "little") + to.network.to_bytes(2, "big") + bytes(2) + address
 
 
 def _unpack(raw: bytes) -> Destination:
-    length, network = int.from_bytes(raw[:4], "little") - 32, int.from_bytes(raw[4:6], "big")
+    length, network = int.from_bytes(raw[:4], "little") - _NETWORK_BITS, int.from_bytes(raw[4:6], "big")
     address = raw[8:]
     if address.startswith(_MAPPED):
-        return Destination(network, IPv4Network((address[12:], length - 96)))
+        return Destination(network, IPv4Network((address[len(_MAPPED) :], length - _MAPPED_BITS)))
     return Destination(network, IPv6Network((address, length)))
 
 
@@ -166,7 +171,8 @@ class GatewayEntry(msgspec.Struct, frozen=True):
         if not bridge:
             return ""
         found = rtnl.get(netlink.find_bridge_entry(bridge, GATEWAY_MAC))
-        return "was removed" if found is None or not found.state & NUD_NOARP else ""
+        is_static = found is not None and found.state & NUD_NOARP  # not just learned from a frame
+        return "" if is_static else "was removed"
 
     def restore(self, rtnl: Rtnl) -> None:
         rtnl.send([netlink.static_bridge_entry(interfaces.index_of(self.vxlan) or 0, GATEWAY_MAC)])

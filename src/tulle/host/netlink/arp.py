@@ -29,10 +29,12 @@ _BROADCAST = b"\xff" * 6
 _NO_MAC = bytes(6)
 _FRAME = struct.Struct("!6s6sHHHBBH6s4s6s4s")
 """An ARP frame. After the headers come the sender's MAC and IP address, then the target's."""
-_REQUEST = 1
+_REQUEST = (1, 0x0800, 6, 4, 1)
+"""The header of an ARP request: Ethernet, IPv4, the lengths of their addresses, and the operation."""
 _IPV6, _ICMPV6 = 0x86DD, 58
 _ALL_NODES = IPv6Address("ff02::1").packed
 _ADVERTISEMENT = struct.Struct("!BBHI16sBB6s")
+"""Type, code, checksum, flags, the address, and one option: its type, its length in 8 bytes, the MAC."""
 _ADVERTISE, _OVERRIDE, _TARGET_MAC = 136, 1 << 29, 2
 _PROBES, _TIMEOUT = 2, 0.3
 """Number of ARP requests to find out who uses an address, and seconds to wait for each answer."""
@@ -63,7 +65,7 @@ class Announcer:
         self._transport = transport
         self._socket = socket.socket(socket.AF_PACKET, socket.SOCK_RAW | socket.SOCK_CLOEXEC, 0)
         self._socket.setblocking(False)
-        self._lock = threading.Lock()
+        self._lock = threading.Lock()  # held by the thread that works through the queue
         self._queue: deque[Callable[[], None]] = deque()
         self._repeated: dict[Address, tuple[str, int]] = {}
         """The addresses whose repetition is pending, each with its MAC address and bridge port.
@@ -150,7 +152,7 @@ class Announcer:
         self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_MARK, port)
         self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_PRIORITY, ANNOUNCED if port else 0)
         for frame in frames:
-            self._socket.sendto(frame, (device, int.from_bytes(frame[12:14])))
+            self._socket.sendto(frame, (device, int.from_bytes(frame[12:14])))  # with the frame's EtherType
 
 
 def announcement(address: Address, mac: str) -> bytes:
@@ -160,17 +162,17 @@ def announcement(address: Address, mac: str) -> bytes:
     sender = mac_bytes(mac)
     if isinstance(address, IPv6Address):
         return _advertisement(address, sender)
-    return _FRAME.pack(
-        _BROADCAST, sender, _ARP, 1, 0x0800, 6, 4, _REQUEST, sender, address.packed, _NO_MAC, address.packed
-    )
+    return _FRAME.pack(_BROADCAST, sender, _ARP, *_REQUEST, sender, address.packed, _NO_MAC, address.packed)
 
 
 def _advertisement(address: IPv6Address, mac: bytes) -> bytes:
     body: bytes = _ADVERTISEMENT.pack(_ADVERTISE, 0, 0, _OVERRIDE, address.packed, _TARGET_MAC, 1, mac)
     pseudo_header = struct.pack("!16s16sII", address.packed, _ALL_NODES, len(body), _ICMPV6)
     body = body[:2] + checksum(pseudo_header + body).to_bytes(2) + body[4:]
-    header = struct.pack("!IHBB16s16s", 6 << 28, len(body), _ICMPV6, 255, address.packed, _ALL_NODES)
-    return b"\x33\x33" + _ALL_NODES[-4:] + mac + _IPV6.to_bytes(2) + header + body
+    version, hop_limit = 6 << 28, 255
+    ip_header = struct.pack("!IHBB16s16s", version, len(body), _ICMPV6, hop_limit, address.packed, _ALL_NODES)
+    all_nodes_mac = b"\x33\x33" + _ALL_NODES[-4:]
+    return all_nodes_mac + mac + _IPV6.to_bytes(2) + ip_header + body
 
 
 def find_user(address: IPv4Address, bridge: str, mac: str) -> str | None:
@@ -179,7 +181,7 @@ def find_user(address: IPv4Address, bridge: str, mac: str) -> str | None:
     Blocks. ``mac`` is the bridge's. Raises OSError.
     """
     sender = mac_bytes(mac)
-    header = (_BROADCAST, sender, _ARP, 1, 0x0800, 6, 4, _REQUEST)
+    header = (_BROADCAST, sender, _ARP, *_REQUEST)
     request = _FRAME.pack(*header, sender, bytes(4), _NO_MAC, address.packed)
     with socket.socket(socket.AF_PACKET, socket.SOCK_RAW | socket.SOCK_CLOEXEC, socket.htons(_ARP)) as wire:
         wire.bind((bridge, _ARP))

@@ -19,11 +19,13 @@ from tulle.host.netlink import sysctl
 from tulle.host.netlink.netlink_socket import ACK, DUMP, NESTED, NetlinkSocket, attribute
 from tulle.host.netlink.notifications import NETFILTER, attributes
 
-_GET, _DELETE = 1 << 8 | 1, 1 << 8 | 2
-_HEADER = struct.Struct("!BBH")
-# Attributes (``CTA_*`` in linux/netfilter/nfnetlink_conntrack.h): of an entry, then of each of its tuples.
+_GET, _DELETE = (1 << 8) | 1, (1 << 8) | 2  # message types: the subsystem conntrack, and the operation
+_HEADER = struct.Struct("!BBH")  # ``struct nfgenmsg``: family, version, resource ID
+# The attributes of an entry (``CTA_*`` in linux/netfilter/nfnetlink_conntrack.h).
 _ORIGINAL, _REPLY, _MARK, _ID, _ZONE, _MASK, _FILTER = 1, 2, 8, 12, 18, 21, 25
-_STATUS, _STATUS_MASK, _SEEN_REPLY = 3, 26, 1 << 1
+_STATUS, _STATUS_MASK = 3, 26
+_SEEN_REPLY = 1 << 1  # a bit of ``_STATUS``
+# The two parts of a tuple, and the attributes inside them.
 _ADDRESSES, _PORTS = 1, 2
 _PROTOCOL, _SOURCE_PORT, _DESTINATION_PORT = 1, 2, 3
 _SOURCE, _DESTINATION = (1, 3), (2, 4)
@@ -33,8 +35,11 @@ _FILTER_SOURCE, _FILTER_PROTOCOL = struct.pack("=I", 1), struct.pack("=I", 1 << 
 _ONLY_UDP = attribute(
     _ORIGINAL | NESTED, attribute(_PORTS | NESTED, attribute(_PROTOCOL, bytes([socket.IPPROTO_UDP])))
 ) + attribute(_FILTER | NESTED, attribute(_ORIGINAL, _FILTER_PROTOCOL))
+"""A dump filter: a tuple that has only a protocol, and the flag that says to compare that field."""
 _ONLY_UNANSWERED = attribute(_STATUS, bytes(4)) + attribute(_STATUS_MASK, struct.pack("!I", _SEEN_REPLY))
-"""Linux before 5.15 ignores this filter (``CTA_STATUS_MASK`` in net/netfilter/nf_conntrack_netlink.c)."""
+"""A dump filter for entries without ``_SEEN_REPLY``. Linux before 5.15 ignores it (``CTA_STATUS_MASK`` in
+net/netfilter/nf_conntrack_netlink.c).
+"""
 _MAX_FILTERED = 4
 """Filtered dumps are used for up to this many addresses. Each such dump finds only one address in one
 direction, so for more addresses, a single unfiltered dump is quicker.
@@ -127,7 +132,8 @@ def forget_addresses(addresses: Collection[IPv4Address | IPv6Address]) -> None:
             for address, direction in product(packed, (_ORIGINAL, _REPLY)):
                 _forget(_only_from(address, direction), involves, [family])
         elif packed:
-            _forget(b"", involves, [family], re.compile(b"|".join(map(re.escape, packed))))
+            any_address = re.compile(b"|".join(map(re.escape, packed)))
+            _forget(kernel_filter=b"", is_wrong=involves, families=[family], content=any_address)
 
 
 def _only_from(ipv4: bytes, direction: int) -> bytes:

@@ -120,8 +120,9 @@ def _in_order(found: _Found, bridge: str) -> Mapping[Interface, Reach]:
     own = [link.index for link in links.values() if link.name in (bridge, device_name(bridge))]
     link_reach = reach_of_links(links, own)
     assigned = [(address, index) for address, index in found.addresses if index in links and index not in own]
-    # If several interfaces have the same address, the most useful interface is sorted last, and so wins.
-    indexes = dict(sorted(assigned, key=lambda pair: (link_reach[pair[1]], pair[1]), reverse=True))
+    # A lower ``Reach`` is more useful. If several interfaces have an address, the dict keeps the last.
+    least_useful_first = sorted(assigned, key=lambda pair: (link_reach[pair[1]], pair[1]), reverse=True)
+    indexes = dict(least_useful_first)  # the ifindex of each address
     reach = {address: link_reach[index] for address, index in indexes.items()}
     underlay = {address: index for address, index in indexes.items() if link_reach[index] is Reach.NETWORK}
     floating = floating_addresses(underlay, found.secondary, found.leased, found.sources)
@@ -139,7 +140,7 @@ def _source_address(family: socket.AddressFamily, destination: str) -> str:
         with socket.socket(family, socket.SOCK_DGRAM) as probe:
             if family == socket.AF_INET6:  # avoid temporary addresses: other hosts store the result
                 probe.setsockopt(socket.IPPROTO_IPV6, _IPV6_ADDR_PREFERENCES, _IPV6_PREFER_SRC_PUBLIC)
-            probe.connect((destination, 9))
+            probe.connect((destination, 9))  # any port
             return str(probe.getsockname()[0])
     except OSError:
         return ""

@@ -107,10 +107,14 @@ def refusal_in(kind: int, flags: int, body: bytes) -> KernelRefused | None:
     code = -struct.unpack_from("=i", body)[0]
     if not code:
         return None
-    echoed = 0  # the bytes of the request that the kernel repeats
-    if kind != _DONE:
-        echoed = _HEADER.size if flags & _CAPPED else int.from_bytes(body[4:8], "little")
-    rest = body[4 + ((echoed + 3) & ~3) :] if flags & _EXPLAINED else b""
+    if kind == _DONE:
+        echoed = 0  # the bytes of the request that the kernel repeats
+    elif flags & _CAPPED:
+        echoed = _HEADER.size
+    else:
+        echoed = int.from_bytes(body[4:8], "little")  # the whole request, which begins with its length
+    attributes_at = 4 + ((echoed + 3) & ~3)  # aligned to 4 bytes
+    rest = body[attributes_at:] if flags & _EXPLAINED else b""
     text = dict(attributes(rest)).get(_TEXT, b"").rstrip(b"\0").decode(errors="replace")
     return KernelRefused(code, text or os.strerror(code))
 

@@ -1,5 +1,8 @@
 """Receives notifications from the kernel (netlink multicast groups), and splits netlink datagrams into
 messages and attributes.
+
+Some subscriptions have a socket filter, a classic BPF program with which the kernel drops unwanted datagrams.
+An instruction is (operation, instructions to skip if equal, instructions to skip if not, value).
 """
 
 import asyncio
@@ -22,16 +25,16 @@ NFTABLES = 7
 
 _SOL_NETLINK, _ADD_MEMBERSHIP, _LISTEN_ALL_NSID = 270, 1, 8
 _NAMESPACE_ID = struct.Struct("=i")
-_ATTACH_EBPF = 50
-_HEADER = struct.Struct("=IHHII")
-_ATTRIBUTE = struct.Struct("=HH")
+_ATTACH_EBPF = 50  # SO_ATTACH_BPF
+_HEADER = struct.Struct("=IHHII")  # of a message: length, type, flags, sequence number, sender's port
+_ATTRIBUTE = struct.Struct("=HH")  # the header of an attribute: length, type
 _TYPE_BITS = 0x3FFF  # an attribute's type without its flags
 _MAX_DATAGRAM_SIZE = 1 << 18
 _DATAGRAMS_PER_TURN = 64
 _PAUSED_QUEUE_SIZE = 1 << 20
 _NEWLINK, _DELLINK = 16, 17
 _TYPE_OFFSET, _ROUTE_OFFSET, _LINK_NAME_OFFSET = 4, 16, 32  # in a message, for socket filters
-_DOCKER_VETH_NAME = _ATTRIBUTE.pack(16, 3) + b"veth"
+_DOCKER_VETH_NAME = _ATTRIBUTE.pack(16, 3) + b"veth"  # length 16, type 3
 """How the attribute IFLA_IFNAME begins for Docker's veths, named "veth" and seven more characters."""
 
 LATER = 0.1
@@ -80,9 +83,8 @@ class Notifications:
 
     def ignore_bridge_containers(self) -> None:
         """Have the kernel drop the messages about the veths of Docker's bridges, if it accepts the filter."""
-        # Drop NEWLINK and DELLINK messages whose name attribute starts with _DOCKER_VETH_NAME. In a
-        # comparison, the second item is the number of instructions to skip if equal, and the third item the
-        # number to skip if not. The skips 5, 3 and 1 all jump to TAKE.
+        # Drop NEWLINK and DELLINK messages whose name attribute starts with _DOCKER_VETH_NAME. The
+        # skips "if not" (5, 3 and 1) all jump to TAKE.
         program = [
             (socket_filter.LOAD_HALF, 0, 0, _TYPE_OFFSET),
             (socket_filter.EQUAL, 1, 0, socket.htons(_NEWLINK)),
@@ -177,7 +179,7 @@ def numbered_messages(data: bytes) -> Iterator[tuple[int, int, int, bytes]]:
     while offset + _HEADER.size <= len(data):
         length, kind, flags, sequence, _port = _HEADER.unpack_from(data, offset)
         yield kind, flags, sequence, data[offset + _HEADER.size : offset + length]
-        offset += max((length + 3) & ~3, _HEADER.size)
+        offset += max((length + 3) & ~3, _HEADER.size)  # aligned to 4 bytes; a length of 0 must not loop
 
 
 def sender(data: bytes) -> int:
@@ -194,4 +196,4 @@ def attributes(body: bytes) -> Iterator[tuple[int, bytes]]:
     while offset <= last:
         length, kind = unpack(body, offset)
         yield kind & _TYPE_BITS, body[offset + 4 : offset + length]
-        offset += (length + 3) & ~3 or 4  # aligned to 4 bytes; a length of 0 must not loop
+        offset += ((length + 3) & ~3) or 4  # aligned to 4 bytes; a length of 0 must not loop

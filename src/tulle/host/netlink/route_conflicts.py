@@ -145,7 +145,7 @@ def host_routes() -> list[HostRoute]:
     return [
         HostRoute(route.ipv4_network, name_of(index), route.scope == _THROUGH_ROUTER)
         for route in routes
-        if route.type in (UNICAST, LOCAL) and route.metric != METRIC
+        if route.type in (UNICAST, LOCAL) and route.metric != METRIC  # tulle's routes have that metric
         for index in filter(None, (route.link, *route.next_hops))
     ]
 

@@ -45,23 +45,23 @@ class Link(msgspec.Struct, frozen=True):
         value = found.get_attr
         info = value("IFLA_LINKINFO") or _NOTHING
         return cls(
-            found["index"],
-            value("IFLA_IFNAME") or "",
-            value("IFLA_IFALIAS") or "",
-            value("IFLA_MASTER") or 0,
-            value("IFLA_LINK") or 0,
-            value("IFLA_LINK_NETNSID"),
-            info.get_attr("IFLA_INFO_KIND") or "",
-            found["flags"],
-            value("IFLA_ADDRESS") or "",
-            value("IFLA_MTU") or 0,
-            value("IFLA_QDISC") or "",
-            value("IFLA_GROUP") or 0,
-            (value("IFLA_PROP_LIST") or _NOTHING).get_attr("IFLA_ALT_IFNAME") or "",
-            found["type"],
-            value("IFLA_CARRIER_UP_COUNT") or 0,
-            info.content("IFLA_INFO_DATA"),
-            info.content("IFLA_INFO_SLAVE_DATA") or found.content("IFLA_PROTINFO"),
+            index=found["index"],
+            name=value("IFLA_IFNAME") or "",
+            alias=value("IFLA_IFALIAS") or "",
+            master=value("IFLA_MASTER") or 0,
+            peer=value("IFLA_LINK") or 0,
+            peer_namespace=value("IFLA_LINK_NETNSID"),
+            kind=info.get_attr("IFLA_INFO_KIND") or "",
+            flags=found["flags"],
+            mac=value("IFLA_ADDRESS") or "",
+            mtu=value("IFLA_MTU") or 0,
+            qdisc=value("IFLA_QDISC") or "",
+            group=value("IFLA_GROUP") or 0,
+            altname=(value("IFLA_PROP_LIST") or _NOTHING).get_attr("IFLA_ALT_IFNAME") or "",
+            hardware_type=found["type"],
+            up_count=value("IFLA_CARRIER_UP_COUNT") or 0,
+            encoded_options=info.content("IFLA_INFO_DATA"),
+            encoded_port_options=info.content("IFLA_INFO_SLAVE_DATA") or found.content("IFLA_PROTINFO"),
         )
 
     @property
@@ -150,18 +150,18 @@ class Route(msgspec.Struct, frozen=True):
     def decode(cls, found: Response) -> Self:
         value = found.get_attr
         return cls(
-            value("RTA_DST") or "",
-            found["dst_len"],
-            value("RTA_OIF") or 0,
-            value("RTA_GATEWAY") or "",
-            value("RTA_PREFSRC") or "",
-            value("RTA_PRIORITY") or 0,
-            tuple(value("RTA_MULTIPATH") or ()),
-            value("RTA_TABLE") or found["table"],
-            found["family"],
-            found["proto"],
-            found["scope"],
-            found["type"],
+            destination=value("RTA_DST") or "",
+            prefix_length=found["dst_len"],
+            link=value("RTA_OIF") or 0,
+            gateway=value("RTA_GATEWAY") or "",
+            source=value("RTA_PREFSRC") or "",
+            metric=value("RTA_PRIORITY") or 0,
+            next_hops=tuple(value("RTA_MULTIPATH") or ()),
+            table=value("RTA_TABLE") or found["table"],
+            family=found["family"],
+            protocol=found["proto"],
+            scope=found["scope"],
+            type=found["type"],
         )
 
     @property

@@ -52,8 +52,8 @@ class FullTables:
         self._limit_when_full: dict[_Table, int] = {}  # to notice when the user raises the limit
         self._directory = directory
         self._lost_packets = {table: self._read_lost(table) for table in _TABLES}
-        self._shown_until: dict[Problem, float] = {}
-        self._refused: int | None = None  # at the last ``check``
+        self._shown_until: dict[Problem, float] = {}  # the current problems, each with its expiry
+        self._refused: int | None = None  # at the last ``check``; None before the first
 
     def check(self, now: float, refused: int = 0) -> None:
         """Look for new overflows. Call this every few seconds.
@@ -61,7 +61,8 @@ class FullTables:
         ``refused``: the eBPF counter of the connections for which tulle's own table (``bpf/connections.h``)
         had no room.
         """
-        full = [_CONNECTIONS_FULL] if self._refused is not None and refused > self._refused else []
+        has_refused_more = self._refused is not None and refused > self._refused
+        full = [_CONNECTIONS_FULL] if has_refused_more else []
         self._refused = refused
         for table, before in self._lost_packets.items():
             problem = _problem_of(table)
@@ -69,9 +70,11 @@ class FullTables:
             if count > before:
                 full.append(problem)
                 self._limit_when_full.setdefault(table, self._limit(table))
-            elif problem not in self._shown_until or self._limit(table) > self._limit_when_full[table]:
-                self._shown_until.pop(problem, None)  # it has expired, or the limit was raised
+            elif problem not in self._shown_until:  # the table was never full, or its problem has expired
                 self._limit_when_full.pop(table, None)
+            elif self._limit(table) > self._limit_when_full[table]:  # the user has raised the limit
+                del self._shown_until[problem]
+                del self._limit_when_full[table]
         for problem in full:
             if problem not in self._shown_until:
                 log.error("%s", problem)

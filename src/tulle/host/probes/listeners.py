@@ -16,12 +16,12 @@ from tulle.host.netlink.netlink_socket import DUMP, NetlinkSocket
 from tulle.host.netlink.notifications import attributes
 from tulle.host.system.paths import path_exists
 
-_SOCK_DIAG = 4
-_BY_FAMILY = 20
-_REQUEST = struct.Struct("=BBBxI48x")
+_SOCK_DIAG = 4  # the netlink family
+_BY_FAMILY = 20  # the message type
+_REQUEST = struct.Struct("=BBBxI48x")  # family, protocol, extensions, and a bit for each wanted state
 _SOCKET = struct.Struct("=B3xH2x16s32xII8x")
 """Family, port, address, length of the accept queue, and backlog."""
-_INODE = struct.Struct("=68xI")
+_INODE = struct.Struct("=68xI")  # the last field of the same structure
 _ONLY_IPV6 = 11  # the attribute with IPV6_V6ONLY
 _LISTEN, _CLOSE = 10, 7
 """States of sockets that accept packets from any source: a TCP listener, and an unconnected UDP socket."""

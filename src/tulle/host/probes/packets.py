@@ -30,7 +30,7 @@ DISCARD = 9
 """A port that is closed nearly everywhere, so that a reply only shows that packets arrive."""
 
 _SMALL = 84  # bytes of an IP packet, as ping(8) sends it
-_ECHO = struct.Struct("!BBHHH")
+_ECHO = struct.Struct("!BBHHH")  # type, code, checksum, identifier, sequence number
 _NEVER_FRAGMENT = 2  # IP_PMTUDISC_DO
 
 
@@ -48,8 +48,26 @@ class _Icmp(NamedTuple):
 
 
 _ICMP = {
-    4: _Icmp(socket.AF_INET, socket.IPPROTO_ICMP, 20, 8, 0, socket.IPPROTO_IP, 10, 14),
-    6: _Icmp(socket.AF_INET6, socket.IPPROTO_ICMPV6, 40, 128, 129, socket.IPPROTO_IPV6, 23, 24),
+    4: _Icmp(
+        socket.AF_INET,
+        socket.IPPROTO_ICMP,
+        ip_header=20,
+        request=8,
+        reply=0,
+        level=socket.IPPROTO_IP,
+        mtu_discover=10,
+        mtu=14,
+    ),
+    6: _Icmp(
+        socket.AF_INET6,
+        socket.IPPROTO_ICMPV6,
+        ip_header=40,
+        request=128,
+        reply=129,
+        level=socket.IPPROTO_IPV6,
+        mtu_discover=23,
+        mtu=24,
+    ),
 }
 
 
@@ -64,7 +82,7 @@ class Pinged(NamedTuple):
 
 
 def ping_host(target: IPv4Address | IPv6Address, seconds: float) -> bool:
-    return ping(target, 0, seconds).answered
+    return ping(target, mtu=0, seconds=seconds).answered
 
 
 def ping(target: IPv4Address | IPv6Address, mtu: int, seconds: float) -> Pinged:
@@ -82,12 +100,12 @@ def ping(target: IPv4Address | IPv6Address, mtu: int, seconds: float) -> Pinged:
             raw.connect((str(target), 0))
             echo = _Echo(raw, icmp)
             if not echo.repeat(_SMALL, seconds):
-                return Pinged(False, echo.error)
+                return Pinged(answered=False, error=echo.error)
             numbers = {echo.send(_SMALL) for _ in range(BURST)}
             lost = len(numbers - echo.answers(numbers, _AFTER_BURST))
-            return Pinged(True, "", BURST, lost, _largest(raw, echo, mtu) if mtu else 0)
+            return Pinged(answered=True, sent=BURST, lost=lost, size=_largest(raw, echo, mtu) if mtu else 0)
         except OSError as error:
-            return Pinged(False, os.strerror(error.errno or 0))
+            return Pinged(answered=False, error=os.strerror(error.errno or 0))
 
 
 def _largest(raw: socket.socket, echo: _Echo, mtu: int) -> int:
@@ -95,7 +113,7 @@ def _largest(raw: socket.socket, echo: _Echo, mtu: int) -> int:
     for _ in range(_TRIES):
         if echo.repeat(mtu, REPEAT):
             return mtu
-        mtu = min(mtu, raw.getsockopt(echo.icmp.level, echo.icmp.mtu))
+        mtu = min(mtu, raw.getsockopt(echo.icmp.level, echo.icmp.mtu))  # the kernel's path MTU by now
     return 0
 
 
@@ -150,7 +168,8 @@ class _Echo:
             except OSError as error:
                 self._failed(error)
                 continue
-            start = (packet[0] & 15) * 4 if self.icmp is _ICMP[4] else 0  # only IPv4 has the IP header
+            # Only an IPv4 socket returns the IP header. Its first byte has its length, in words of 4 bytes.
+            start = (packet[0] & 0x0F) * 4 if self.icmp is _ICMP[4] else 0
             if len(packet) >= start + _ECHO.size:
                 kind, _, _, ident, number = _ECHO.unpack_from(packet, start)
                 if (kind, ident) == (self.icmp.reply, self._ident) and number in numbers:
@@ -158,7 +177,7 @@ class _Echo:
         return answered
 
     def _failed(self, error: OSError) -> None:
-        if error.errno != errno.EMSGSIZE:
+        if error.errno != errno.EMSGSIZE:  # expected while ``_largest`` searches
             self.error = os.strerror(error.errno or 0)
 
 

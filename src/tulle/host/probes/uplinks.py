@@ -21,13 +21,13 @@ from tulle.host.netlink.values import Route
 from tulle.host.reconcile.routing_rules import OWN_TABLES
 from tulle.resources.egress import INTERNET, Address, RouteFailure, Subnet, examples
 
-_REACHABLE, _SILENT, _FIXED = 0x02, 0x01 | 0x20, 0x40 | 0x80
-"""Masks of neighbour states (NUD_*). ``_SILENT``: incomplete or failed. ``_FIXED``: no ARP or permanent, so
-the neighbour cannot be probed.
-"""
+# Masks of neighbour states (NUD_*).
+_REACHABLE = 0x02
+_SILENT = 0x01 | 0x20  # incomplete or failed
+_FIXED = 0x40 | 0x80  # no ARP or permanent, so the neighbour cannot be probed
 _MAX_WITNESSES = 4
 """Limit for the neighbours that are probed in a directly connected subnet."""
-_ECHO = struct.Struct("!BBHI")
+_ECHO = struct.Struct("!BBHI")  # type, code, checksum, and a number that the reply repeats
 _ICMP = {4: (socket.IPPROTO_ICMP, 8, 0), 6: (socket.IPPROTO_ICMPV6, 128, 129)}
 """The protocol, and the types of request and reply."""
 
@@ -60,7 +60,7 @@ def mac_towards(subnet: Subnet) -> str:
 
 def _route(rtnl: Rtnl, subnet: Subnet, flags: int = 0) -> Route | None:
     """The route to a subnet; None without one. Routes in tulle's own tables do not count. Sends no packet."""
-    for address in examples(subnet):
+    for address in examples(subnet):  # an address in it; for the internet, one of each IP version
         fields = {"family": netlink.FAMILY[address.version], "dst_len": address.max_prefixlen, "flags": flags}
         if address.version == 4:
             fields["flags"] |= netlink.LOOKUP_TABLE
@@ -102,6 +102,7 @@ class NextHops:
             if link is None or not (link.is_up and link.has_carrier):
                 return RouteFailure.LINK_DOWN
             is_ipv4 = entry.family == socket.AF_INET
+            # For the internet, the default route is as good as any.
             is_specific = not entry.is_default and self._subnet != INTERNET
             rank = is_ipv4, is_specific
             if rank < self.best_rank:
@@ -126,7 +127,7 @@ class NextHops:
 
         A witness that has become silent stays in the list, until a reachable neighbour displaces it.
         """
-        if self._subnet == INTERNET:
+        if self._subnet == INTERNET:  # without a router, no neighbour shows that the internet is reachable
             return []
         resolved = [address for address, state in states.items() if state and not state & (_SILENT | _FIXED)]
         reachable = [address for address in resolved if states[address] & _REACHABLE]

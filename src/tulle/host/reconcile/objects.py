@@ -85,6 +85,7 @@ class DesiredLink(msgspec.Struct, frozen=True):
             changes.append(netlink.port_options(found.index, options))
         if found.name != self.name:  # Linux before 6.2 renames only devices that are down
             changes.insert(0, netlink.set_link(found.index, up=False))
+        # ``change`` is the mask of the flags to set, so this sets IFF_UP and clears IFF_NOARP.
         up_with_arp = {"index": found.index, "flags": IFF_UP, "change": IFF_UP | IFF_NOARP}
         rtnl.send([*changes, Request(netlink.NEWLINK, 0, up_with_arp, ())])
 
@@ -114,7 +115,7 @@ class DesiredLink(msgspec.Struct, frozen=True):
             wrong.append(("had other options", netlink.bridge_options(index, options)))
         if port := found.other_port_options(self.port):
             wrong.append(("had other options as a port", netlink.port_options(index, port)))
-        if found.flags & (IFF_UP | IFF_NOARP) != IFF_UP:
+        if not found.is_up or found.flags & IFF_NOARP:
             text = "did not use ARP" if found.is_up else "was down"
             wrong.append((text, netlink.set_link(index, up=True)))
         return wrong

@@ -73,9 +73,13 @@ KINDS = ("address", "firewall", "link", "program", "route", "rule", "sysctl")
 """The labels of the metric for repairs."""
 _KIND_OF_MESSAGE = {16: "link", 20: "address", 32: "rule", 36: "program", 44: "program"}
 """The kind of object in a netlink message, by the first of its four types (NEW, DEL, GET, SET)."""
-_END_OF_TRANSACTION = 10 << 8 | 15
+_VERB_BITS = 0b11  # the bits of a message type that choose among these four
+_END_OF_TRANSACTION = (10 << 8) | 15
 """NFT_MSG_NEWGEN, which also names the process that made the nftables transaction."""
-_PROCESS_NAME = 3  # NFTA_GEN_PROC_NAME
+_ATTRIBUTES_AT = 4  # in the body of an nftables message, after ``struct nfgenmsg``
+_PROCESS_NAME = 3  # the attribute NFTA_GEN_PROC_NAME
+_OWN_NAME = Path("/proc/self/comm").read_bytes().strip() + b"\0"  # that attribute's value for this daemon
+_PID_LIMIT = 1 << 22  # no process ID is this high
 _REMEDIES = {
     "NetworkManager": (
         "run `nmcli device set DEVICE managed no`. To keep that after a reboot, add"
@@ -180,7 +184,7 @@ class Reconciler:
 
     def start(self) -> None:
         groups = (LINKS, PROGRAMS, ADDRESSES, IPV6_ADDRESSES, RULES, IPV6_RULES, SETTINGS)
-        links = Notifications(ROUTING, groups, self._kernel_changed, self._check.request, LATER)
+        links = Notifications(ROUTING, groups, self._kernel_changed, self._check.request, pause=LATER)
         links.ignore_bridge_containers()
         firewall = Notifications(NETFILTER, NFTABLES, self._firewall_changed, self._check.request)
         self._notifications = [links, firewall]
@@ -216,18 +220,13 @@ class Reconciler:
             restored: dict[str, Difference] = {}
             for _ in range(_PASSES):
                 before = len(restored)
-                seen: set[str] = set()  # the keys of ``_problems`` that are still current
-                # After a repair, compare completely: the repair may have revealed other differences.
-                for part in self._parts:
-                    for found in await self._compare(part, seen, complete or bool(restored)):
-                        seen.add(str(found))
-                        if str(found) not in restored and await self._restore(found):
-                            restored[str(found)] = found
-                if len(restored) == before:  # this pass has restored nothing more
+                seen = await self._run_pass(restored, complete)
+                if len(restored) == before:  # nothing more was restored, so ``seen`` has what is still wrong
                     self._problems = {
                         what: problem for what, problem in self._problems.items() if what in seen
                     }
                     break
+            # A contested difference is logged only once, as a problem.
             repairs = [
                 difference
                 for name, difference in restored.items()
@@ -236,6 +235,23 @@ class Reconciler:
             if repairs and by_others:
                 self._log_repairs(repairs)
             return list(restored)
+
+    async def _run_pass(self, restored: dict[str, Difference], complete: bool) -> set[str]:
+        """Compare each part once, and repair it. Adds each repaired difference to ``restored``, by its text.
+
+        Returns everything that was found wrong, as keys of ``_problems``.
+        """
+        seen: set[str] = set()
+        for part in self._parts:
+            # After a repair, compare completely: the repair may have revealed other differences.
+            for found in await self._compare(part, seen, complete or bool(restored)):
+                seen.add(str(found))
+                if str(found) in restored:
+                    continue  # one check repairs a difference only once
+                was_restored = await self._restore(found)
+                if was_restored:
+                    restored[str(found)] = found
+        return seen
 
     async def _compare(self, part: Part, seen: set[str], complete: bool) -> Sequence[Difference]:
         """A part's differences.
@@ -328,7 +344,8 @@ class Reconciler:
     def _kernel_changed(self, data: bytes) -> None:
         """Handle an rtnetlink notification, and note which process has caused it."""
         self._notified(all(itertools.starmap(is_routine_for_links, messages(data))))
-        kind = next((_KIND_OF_MESSAGE.get(message_type & ~3) for message_type, _ in messages(data)), None)
+        kinds = (_KIND_OF_MESSAGE.get(message_type & ~_VERB_BITS) for message_type, _ in messages(data))
+        kind = next(kinds, None)  # of the first message
         if kind is not None and (name := _process(sender(data))):
             self._changed_by[kind] = name
 
@@ -340,7 +357,7 @@ class Reconciler:
         """
         for kind, body in messages(data):
             if kind == _END_OF_TRANSACTION:
-                name = dict(attributes(body[4:])).get(_PROCESS_NAME, b"")
+                name = dict(attributes(body[_ATTRIBUTES_AT:])).get(_PROCESS_NAME, b"")
                 if name != _OWN_NAME:
                     self._changed_by["firewall"] = name.rstrip(b"\0").decode(errors="replace")
                     self._notified(self._is_routine_transaction)
@@ -357,7 +374,3 @@ def _process(port: int) -> str:
         return Path(f"/proc/{port}/comm").read_text(errors="replace").strip()
     except OSError:
         return ""
-
-
-_PID_LIMIT = 1 << 22
-_OWN_NAME = Path("/proc/self/comm").read_bytes().strip() + b"\0"

@@ -60,7 +60,8 @@ class Rule(msgspec.Struct, frozen=True):
 
     def is_(self, found: RoutingRule) -> bool:
         """Whether the kernel's rule ``found`` is this one. Its priority does not matter."""
-        same = all(value in (None, found.attributes.get(key)) for key, value in self._keywords().items())
+        wanted = self._keywords().items()
+        same = all(value is None or value == found.attributes.get(key) for key, value in wanted)
         return same and found.action == self._action
 
     def has_same_mark(self, found: RoutingRule) -> bool:
@@ -68,7 +69,7 @@ class Rule(msgspec.Struct, frozen=True):
         mark = found.mark
         if found.mask != self.mask and mark not in _FORMER_MARKS:
             return False  # another process's mark can equal ours in these bits
-        return mark & self.mask == self.mark and found.incoming == (self.incoming or "")
+        return (mark & self.mask) == self.mark and found.incoming == (self.incoming or "")
 
     def addition(self, priority: int, last: int, family: int) -> Request:
         """The request that adds this rule. ``last``: the priority of our last rule, the target of a skip."""
@@ -140,8 +141,8 @@ class RoutingRules(msgspec.Struct, frozen=True):
         """
         listed = self._list(rtnl)
         rivals = filter(_must_follow_ours, listed) if self.first else ()
-        last = min([self.priority, *(rival.priority - 1 for rival in rivals)])
-        wanted = dict(enumerate(self.rules, last - len(self.rules) + 1))
+        last = min([self.priority, *(rival.priority - 1 for rival in rivals)])  # our last rule's priority
+        wanted = dict(enumerate(self.rules, start=last - len(self.rules) + 1))  # our rules by priority
         family = netlink.FAMILY[self.version]
         rtnl.send([rule.addition(priority, last, family) for priority, rule in wanted.items()])
         for found in filter(self._is_ours, listed):
@@ -158,15 +159,17 @@ class RoutingRules(msgspec.Struct, frozen=True):
         their packets. Yields pairs of such a mark and our rule's mask.
         """
         by_mark = [rule for rule in self.rules if rule.mark is not None and rule.incoming is None]
+        if not by_mark:
+            return
         follows_ours = False
-        for found in self._list(rtnl) if by_mark else ():
+        for found in self._list(rtnl):
             if self._is_ours(found):
                 follows_ours = True
             elif follows_ours or found.flags & _INVERTED:
                 # An earlier rule gets its packets first. But if it is inverted, the packets with its mark
                 # pass it, and reach our rules.
                 mark = found.mark
-                yield from ((mark, rule.mask) for rule in by_mark if mark & rule.mask == rule.mark)
+                yield from ((mark, rule.mask) for rule in by_mark if (mark & rule.mask) == rule.mark)
 
     def _list(self, rtnl: Rtnl) -> list[RoutingRule]:
         return rtnl.dump(netlink.list_rules(netlink.FAMILY[self.version]))
@@ -185,6 +188,6 @@ def _must_follow_ours(found: RoutingRule) -> bool:
         return False
     if found.table in (netlink.LOCAL_TABLE, *OWN_TABLES):
         return False
-    # Rules with these selectors are not for packets from or to containers.
+    # Rules with these selectors are not for packets from or to containers, unless they are inverted.
     is_for_others = found.mark or found.attributes["outgoing"] or found.attributes["l3mdev"]
     return bool(found.flags & _INVERTED) or not is_for_others

@@ -87,7 +87,7 @@ class TlsStream:
             data = await self._until_done(lambda: self._tls.read(CHUNK))
         except ssl.SSLZeroReturnError:
             return b""
-        more = [data]
+        more = [data]  # add what has already arrived, because each read returns only one TLS record
         with contextlib.suppress(ssl.SSLWantReadError, ssl.SSLZeroReturnError):
             while data and sum(map(len, more)) < CHUNK:
                 data = self._tls.read(CHUNK)

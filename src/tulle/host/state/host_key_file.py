@@ -32,14 +32,13 @@ def own_key(
     StorageError if the file cannot be read or written.
     """
     path = directory / FILE
-    copy = next((value for *name, value in records if tuple(name) == _RECORD), b"")
-    saved = copy if len(copy) == SEED_SIZE else None
+    saved = _saved_seed(records)
     try:
         data = _read(path)
-        seed = _parsed(data)
-        notes = _notes(path, data, seed, saved)
-        seed = seed or saved or rng.randbytes(SEED_SIZE)
-        if _parsed(data) is None:
+        in_file = _parsed(data)
+        notes = _notes(path, data, in_file, saved)
+        seed = in_file or saved or rng.randbytes(SEED_SIZE)
+        if in_file is None:
             write_private(path, _PREFIX + b64encode(seed) + b"\n")
     except OSError as error:
         raise StorageError(f"the key of this host, {path}, cannot be used: {error.strerror}") from error
@@ -49,12 +48,12 @@ def own_key(
 
 def has_other_key(directory: Path, records: Iterable[tuple[str, str, bytes]]) -> bool:
     """Whether the key file and the copy in the state file are both valid, but differ."""
-    saved = next((value for *name, value in records if tuple(name) == _RECORD), b"")
+    saved = _saved_seed(records)
     try:
         seed = _parsed(_read(directory / FILE))
     except OSError:  # ``own_key`` reports it
         return False
-    return len(saved) == SEED_SIZE and seed not in (None, saved)
+    return saved is not None and seed is not None and seed != saved
 
 
 def remove_key(directory: Path) -> Save:
@@ -65,6 +64,12 @@ def remove_key(directory: Path) -> Save:
     except OSError as error:
         raise StorageError(f"the key of this host, {path}, cannot be removed: {error.strerror}") from error
     return Save(*_RECORD, None)
+
+
+def _saved_seed(records: Iterable[tuple[str, str, bytes]]) -> bytes | None:
+    """The copy of the seed in the state file's records; None if it is missing or damaged."""
+    copy = next((value for kind, key, value in records if (kind, key) == _RECORD), b"")
+    return copy if len(copy) == SEED_SIZE else None
 
 
 def _notes(path: Path, data: bytes | None, seed: bytes | None, saved: bytes | None) -> list[str]:

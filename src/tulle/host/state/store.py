@@ -91,7 +91,7 @@ class Store:
             raise StorageError(f"{self.path.parent} cannot be used for state: {error.strerror}") from error
         self._known: dict[tuple[str, str], bytes] = {}
         """All committed records, by kind and key."""
-        self._is_new = not os.path.lexists(self.path)
+        self._is_new = not os.path.lexists(self.path)  # whether this object creates the file
         try:
             self._connection, self._is_exclusive = self._open()
             self._known = {(kind, key): value for kind, key, value in self.load()}
@@ -119,7 +119,11 @@ class Store:
         """
         wanted = {(change.kind, change.key): change.value for change in changes}  # the last change wins
         with self._thread_lock:
-            writes = [(*name, value) for name, value in wanted.items() if self._known.get(name) != value]
+            writes = [
+                (kind, key, value)
+                for (kind, key), value in wanted.items()
+                if self._known.get((kind, key)) != value
+            ]
             if not writes:
                 return
             self._restore_files()
@@ -158,12 +162,14 @@ class Store:
 
     def _restore_files(self) -> None:
         """Write the files again from memory, if they were deleted or replaced. Raises StorageError."""
-        if self._is_exclusive or self._identify_files() == self._file_ids:
+        if self._is_exclusive:  # there is no -shm file then, so the files would always seem incomplete
+            return
+        if self._identify_files() == self._file_ids:
             return
         self._file_ids = ()  # matches no files, so after an error, the next call tries again
         try:
             self.path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-            if not _is_open(self._lock_file, self.path.parent / _LOCK):
+            if not _is_open(self._lock_file, self.path.parent / _LOCK):  # the lock file is gone too
                 lock = _lock_directory(self.path.parent)
                 os.close(self._lock_file)
                 self._lock_file = lock
@@ -294,7 +300,8 @@ class Store:
                 self.lost = True
                 return _connect(self.path), False
         except (sqlite3.Error, OSError) as error:
-            if not (_is_full(error) and path_exists(self.path) and self.path.stat().st_size):
+            may_open_exclusively = _is_full(error) and path_exists(self.path) and self.path.stat().st_size > 0
+            if not may_open_exclusively:
                 raise StorageError(self._explain(error)) from error
             log.error("%s", self._explain(error))
         try:  # the disk is full, but the file has content
@@ -395,7 +402,7 @@ def _prepare(connection: sqlite3.Connection, path: Path) -> None:
     connection.execute("PRAGMA journal_mode = WAL")
     connection.execute("PRAGMA synchronous = FULL")
     version = _pragma(connection, "user_version")
-    if version not in (0, FORMAT):
+    if version not in (0, FORMAT):  # 0: the table was not created yet
         raise UserError(
             f"{path} was written by a newer version (format {version}, this one knows {FORMAT}); upgrade, or"
             " use another --state-dir"
@@ -423,7 +430,8 @@ def _pragma(connection: sqlite3.Connection, name: str) -> object:
 
 
 def _is_damage(error: sqlite3.DatabaseError) -> bool:
-    return error.sqlite_errorcode & 0xFF in (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB)
+    primary_code = error.sqlite_errorcode & 0xFF  # the higher bits are details
+    return primary_code in (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB)
 
 
 def _is_full(error: Exception) -> bool:

@@ -42,8 +42,10 @@ class SocketActivation:
 
         False if that is unknown, as in a container with its own PID namespace.
         """
-        if self._server is not None and _target(self._server[0]) == self._server[1]:
-            return False
+        if self._server is not None:
+            descriptor, listener = self._server
+            if _target(descriptor) == listener:  # that server still runs
+                return False
         return self._file_to_check() is not None and await asyncio.to_thread(self.lacks_server)
 
     def lacks_server(self) -> bool:
@@ -61,10 +63,13 @@ class SocketActivation:
 
     def _only_systemd_listens(self, file: tuple[int, int]) -> bool:
         listeners = _listeners(self._path)
+        if not listeners:
+            self._plain_file = None
+            return False
         # systemd must have every listener. A server that was started by hand replaces the file with its own
         # socket, but systemd's socket is still listed under that path too.
-        if not listeners or not all(_find_descriptor(_SYSTEMD, {listener}, None) for listener in listeners):
-            self._plain_file = file if listeners else None
+        if not all(_find_descriptor(_SYSTEMD, {listener}, limit=None) for listener in listeners):
+            self._plain_file = file
             return False
         for pid in (_PROCESSES / "1/task/1/children").read_text().split():
             with suppress(FileNotFoundError, ProcessLookupError):  # it has exited
@@ -90,7 +95,8 @@ def _listeners(path: str) -> set[str]:
     """The sockets that listen at a path, as the links in /proc/PID/fd name them."""
     real_path = os.path.realpath(path)
     lines = os.fsdecode(Path("/proc/net/unix").read_bytes()).splitlines()
-    named = (row for line in lines if len(row := line.split(maxsplit=7)) == 8)
+    rows = (line.split(maxsplit=7) for line in lines)
+    named = (row for row in rows if len(row) == 8)  # the last column is the path, if the socket has one
     return {
         f"socket:[{inode}]"
         for _, _, _, flags, _, _, inode, name in named

@@ -6,7 +6,8 @@ that are returned.
 
 A frame here begins with ``PREFIX`` bytes of headers. The *vnet header* is for offloads. The *tap header* has
 the short ids of the destination host, the source host and the neighbour (``via``). Then comes the Ethernet
-frame, the *body*.
+frame, the *body*, with the destination MAC in its bytes 0 to 5, the source MAC in 6 to 11, and the EtherType
+in 12 and 13.
 
 Unicast follows ``tables.routes``. All multicast, and unicast to an unknown MAC address, is flooded to all
 hosts along the broadcast tree of its source host: this host accepts it only from its parent in that tree, and
@@ -42,7 +43,8 @@ _ADDRESSES = {_IPV4: (26, 30), _ARP: (28, 38)}
 _LINK_CONTROL = b"\x01\x80\xc2\x00\x00"  # 01:80:c2:00:00:0x, such as STP, which bridges do not forward
 _ICMP6, _ROUTER_ADVERT, _REDIRECT6 = 58, 134, 137
 _ICMP, _REDIRECT4 = 1, 5
-_HEADER_AT = VNET.size
+_MULTICAST_BIT = 1  # in the first byte of a MAC address
+_HEADER_AT = VNET.size  # the offset of the tap header
 _IPV4_PROTOCOL_AT, _IPV6_NEXT_HEADER_AT, _IPV6_PAYLOAD_AT = ETHERNET + 9, ETHERNET + 6, ETHERNET + 40
 
 Copy = Callable[[memoryview | bytes], memoryview]
@@ -88,17 +90,20 @@ class Switch:
         own = self.tables.self_id
         if (reason := self._drop_reason(frame)) is not None:
             return self._drop(reason)
-        if own is None or _is_isolated(src) or not self._learn(src, None):
+        if own is None or _is_isolated(src):  # this host has no short id yet, or the network needs eBPF
             return self._drop(Counter.DROP_LOOP)
-        entry = None if dst[0] & 1 else self._find(dst)  # multicast is flooded
+        is_learned = self._learn(src, peer=None)
+        if not is_learned:
+            return self._drop(Counter.DROP_LOOP)
+        entry = None if dst[0] & _MULTICAST_BIT else self._find(dst)  # multicast is flooded
         if entry is None:
             tree = self.tables.trees.get(own)
             self.counters[Counter.FLOODED] += 1
             return list(self._flood(frame, tree.children if tree else (), own, HOPS, copy))
-        if entry.peer is None:
+        if entry.peer is None:  # the destination is on this host
             return self._drop(Counter.DROP_LOCAL)
         self._count_pair(frame)
-        return self._send(frame, own, entry.peer, HOPS, None)
+        return self._send(frame, own, entry.peer, hops_left=HOPS, via=None)
 
     def from_wire(self, frame: memoryview | bytes, copy: Copy) -> tuple[bool, list[memoryview]]:
         """Decide on a frame from the sleeve.
@@ -109,7 +114,7 @@ class Switch:
         arrival = _Arrival(hops_left, *map(ShortId, ids))
         own, source = self.tables.self_id, bytes(frame[PREFIX + 6 : PREFIX + 12])
         self.counters[Counter.SLEEVE_IN] += 1
-        if len(frame) < PREFIX + ETHERNET or source[0] & 1:  # a source cannot be multicast
+        if len(frame) < PREFIX + ETHERNET or source[0] & _MULTICAST_BIT:  # a source cannot be multicast
             return False, self._drop(Counter.DROP_MALFORMED)
         if arrival.src == own:
             return False, self._drop(Counter.DROP_OWN_ID)
@@ -158,7 +163,7 @@ class Switch:
     ) -> tuple[bool, list[memoryview]]:
         """``from_wire`` for a valid frame that is addressed to this host. ``source``: its source MAC."""
         dst = bytes(frame[PREFIX : PREFIX + 6])
-        is_multicast = bool(dst[0] & 1)
+        is_multicast = bool(dst[0] & _MULTICAST_BIT)
         tree = self.tables.trees.get(arrival.src)
         from_parent = self.tables.accepts(arrival.src, arrival.via, self._clock())
         if is_multicast and not from_parent:
@@ -170,7 +175,10 @@ class Switch:
             self._count_pair(frame)
             self.peer_use[arrival.src] = PeerUse.OWN_UNICAST
         # Only flooded frames are also copied to the children: multicast, and unicast to an unknown address.
-        if tree is None or not from_parent or (not is_multicast and self._find(dst) is not None):
+        if tree is None or not from_parent:
+            return True, []
+        is_flooded = is_multicast or self._find(dst) is None
+        if not is_flooded:
             return True, []
         if arrival.hops_left <= 1:
             return True, self._drop(Counter.DROP_HOPS) if tree.children else []
@@ -215,6 +223,7 @@ class Switch:
                 yield copied
 
     def _write_header(self, frame: memoryview, src: ShortId, dst: ShortId, hop: Hop, hops_left: int) -> None:
+        """Set the tap header of a frame for the neighbour ``hop``, and count the frame."""
         TAP_HEADER.pack_into(frame, _HEADER_AT, DATA, hops_left, dst, src, hop.peer, 0x0800)
         self.counters[Counter.SLEEVE_OUT] += 1
         self.peer_use.setdefault(dst, PeerUse.FORWARDED)
@@ -231,6 +240,7 @@ class Switch:
         )
 
     def _count_pair(self, frame: memoryview | bytes) -> None:
+        """Count a frame for its two MAC addresses. The pair keeps the IPv4 addresses of its first frame."""
         macs = bytes(frame[PREFIX : PREFIX + 12])
         if macs in self._pairs or len(self._pairs) < MAX_PAIRS:
             packets, size, *addresses = self._pairs.get(macs) or (0, 0, *_addresses(frame[PREFIX:]))
@@ -248,11 +258,13 @@ class Switch:
         Returns False, and keeps the old entry, if the address would move between this host and another within
         ``MOVE_PAUSE``.
         """
-        entry, now = self._macs.pop(mac, None), self._clock()
+        entry, now = self._macs.pop(mac, None), self._clock()  # it is inserted again below, as the newest
         moved = entry is not None and entry.peer != peer
-        if entry is not None and moved and None in (entry.peer, peer) and now - entry.seen <= MOVE_PAUSE:
-            self._macs[mac] = entry
-            return False
+        if entry is not None and moved:
+            involves_this_host = entry.peer is None or peer is None
+            if involves_this_host and now - entry.seen <= MOVE_PAUSE:
+                self._macs[mac] = entry
+                return False
         if len(self._macs) >= MAX_MACS:
             del self._macs[next(iter(self._macs))]  # the entry without frames for the longest time
         if entry is None or moved:
@@ -288,7 +300,7 @@ def _addresses(body: memoryview | bytes) -> tuple[bytes, bytes]:
 
 def _is_isolated(mac: bytes) -> bool:
     """Whether a MAC address belongs to an isolated network, which needs eBPF."""
-    return mac.startswith(ISOLATED) and mac[2:4] != b"\0\0"
+    return mac.startswith(ISOLATED) and mac[2:4] != b"\0\0"  # the network number; 0 is the shared network
 
 
 def _by_sleeve(hop: Hop) -> bool:
@@ -300,6 +312,6 @@ def _is_routing_message(kind: bytes, body: memoryview | bytes) -> bool:
     if kind == _IPV6 and len(body) > _IPV6_PAYLOAD_AT:
         return body[_IPV6_NEXT_HEADER_AT] == _ICMP6 and body[_IPV6_PAYLOAD_AT] in (_ROUTER_ADVERT, _REDIRECT6)
     if kind == _IPV4 and len(body) > ETHERNET + 20 and body[_IPV4_PROTOCOL_AT] == _ICMP:
-        type_at = ETHERNET + (body[ETHERNET] & 15) * 4
+        type_at = ETHERNET + (body[ETHERNET] & 0x0F) * 4  # after the IP header, whose length is in words
         return len(body) > type_at and body[type_at] == _REDIRECT4
     return False

@@ -99,8 +99,10 @@ class BridgeTap(Tap):
         for frame in frames:
             for_us, others = self._switch.from_wire(frame, self._passing.take)
             self._passed_on += others
-            if for_us and not self.write_data(frame):
-                refused.append(frame)
+            if for_us:
+                is_accepted = self.write_data(frame)
+                if not is_accepted:
+                    refused.append(frame)
         if self._passed_on and not was_scheduled:
             # The sleeve calls this method while the event loop waits for I/O. Unlike ``call_soon``,
             # ``call_soon_threadsafe`` wakes the loop.
@@ -112,7 +114,7 @@ class BridgeTap(Tap):
         frames = list(self._passed_on)
         self._passed_on.clear()
         if frames and self._take_data is not None:
-            self._take_data(frames)
+            self._take_data(frames)  # the sleeve's callback for frames from this device
         self._passing.clear()
 
     def _read_frames(self, limit: int) -> list[memoryview]:

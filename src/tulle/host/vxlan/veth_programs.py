@@ -44,6 +44,7 @@ DEBOUNCE = 1.0
 """Seconds until the fallback installs the programs on a veth that still lacks them."""
 
 _PORT_OPTIONS = OPEN_PORT | {PortOption.ISOLATED: 0}
+"""The options that each veth should have as a port of the bridge."""
 
 
 class _VethState(msgspec.Struct):
@@ -112,7 +113,9 @@ class VethPrograms:
                 os.close(self._programs.popitem()[1])
 
     def install_on_all(self) -> None:
-        """Install the programs on all container veths, replacing older ones. Raises KernelRefused."""
+        """Read all container veths, note their qdiscs and wrong settings, and install the programs where they
+        are missing or are a previous daemon's. Raises KernelRefused.
+        """
         # Read this before the links. Otherwise a qdisc that is added in between would look as if it was gone.
         had_qdisc = self._egress.with_qdisc()
         with Rtnl() as rtnl:
@@ -174,18 +177,20 @@ class VethPrograms:
             case LinkChanged(link) if is_container_veth(link.name):
                 self._veth_changed(link)
             case PortChanged(link) if (veth := self._veths.get(link.index)) and veth.is_installed:
-                veth.name, veth.is_filtered = link.name, bool(link.other_port_options(_PORT_OPTIONS))
+                differing_options = link.other_port_options(_PORT_OPTIONS)
+                veth.name, veth.is_filtered = link.name, bool(differing_options)
             case LinkRemoved(index):
                 self._veths.pop(index, None)
                 self._egress.remove_qdisc(index)
             case QdiscChanged(index, is_added=False):
                 self._egress.remove_qdisc(index)
-            case QdiscChanged(index) if index in self._veths:
+            case QdiscChanged(index, is_added=True) if index in self._veths:
                 self._egress.add_qdisc(index)
             case FilterChanged(index, is_added) if (veth := self._veths.get(index)) and veth.is_installed:
-                # Any removal may have hit tulle's programs. An addition is a repair only if both programs
-                # are there now, because the new filter may be another tool's.
-                veth.has_lost_program = not is_added or (veth.has_lost_program and not _has_programs(index))
+                if not is_added:  # any removal may have hit tulle's programs
+                    veth.has_lost_program = True
+                elif veth.has_lost_program:  # the new filter may be the repair, or another tool's
+                    veth.has_lost_program = not _has_programs(index)
 
     def _veth_changed(self, link: Link) -> None:
         """Note a veth that is new on the bridge, or whether a known veth has its settings."""
@@ -193,7 +198,7 @@ class VethPrograms:
             is_right = link.is_up and (link.master, link.mtu) == (self._bridge_index, self._mtu)
             veth.name, veth.is_misconfigured = link.name, not is_right
         elif link.master == self._bridge_index:
-            self._state_of(link.index)
+            self._state_of(link.index)  # creates its entry, which the fallback will find
             self._check.request()
 
     def _missed(self) -> None:

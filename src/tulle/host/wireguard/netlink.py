@@ -18,13 +18,14 @@ KEEP_ALIVE = 25
 
 # From linux/netlink.h, linux/genetlink.h and linux/wireguard.h.
 _GENERIC_NETLINK = 16
-_COMMAND = struct.Struct("=BBH")
-_CONTROLLER, _GET_FAMILY, _FAMILY_ID, _FAMILY_NAME = 0x10, 3, 1, 2
-_GET_DEVICE, _SET_DEVICE = 0, 1
-_IFNAME, _PRIVATE_KEY, _LISTEN_PORT, _PEERS = 2, 3, 6, 8
+_COMMAND = struct.Struct("=BBH")  # the header of a message: command, version, padding
+_CONTROLLER = 0x10  # the netlink family that looks up the number of other families
+_GET_FAMILY, _FAMILY_ID, _FAMILY_NAME = 3, 1, 2  # its command, and two attributes
+_GET_DEVICE, _SET_DEVICE = 0, 1  # WireGuard's commands
+_IFNAME, _PRIVATE_KEY, _LISTEN_PORT, _PEERS = 2, 3, 6, 8  # the attributes of a device
 _PEER_KEY, _PEER_FLAGS, _PEER_ENDPOINT, _PEER_KEEPALIVE, _PEER_ALLOWED = 1, 3, 4, 5, 9
 _PEER_HANDSHAKE, _PEER_RECEIVED = 6, 7
-_REMOVE_PEER, _REPLACE_ALLOWED = 1, 2
+_REMOVE_PEER, _REPLACE_ALLOWED = 1, 2  # values of ``_PEER_FLAGS``
 _ALLOWED_FAMILY, _ALLOWED_ADDRESS, _ALLOWED_LENGTH = 1, 2, 3
 _IPV4_SIZE = 16
 """The size of ``struct sockaddr_in``. The kernel refuses an IPv4 endpoint of any other size."""
@@ -176,7 +177,11 @@ def _parse_device(messages: Iterable[Iterable[tuple[int, bytes]]]) -> Device:
 
 
 def _parse_allowed(content: bytes) -> tuple[str, bool]:
-    """``address`` and ``has_ipv6`` of a ``Peer``."""
+    """``address`` and ``has_ipv6`` of a ``Peer``, from its allowed addresses.
+
+    tulle allows one IPv4 address, and perhaps the IPv6 address that ``with_prefix`` derives from it. Any
+    other list gives ("", False).
+    """
     entries = [dict(attributes(entry)) for _, entry in attributes(content)]
     allowed = {(ip_address(entry[_ALLOWED_ADDRESS]), entry[_ALLOWED_LENGTH][0]) for entry in entries}
     for address, length in allowed:

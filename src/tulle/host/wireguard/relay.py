@@ -55,8 +55,8 @@ TABLE = RELAY[4].name
 _CHAINS = (
     nft.Chain("receivers"),
     nft.Chain("senders"),
-    nft.Chain("arriving", "input", "filter", 311),
-    nft.Chain("leaving", "output", "filter", -311),
+    nft.Chain("arriving", "input", "filter", 311),  # this priority is after other packet filters
+    nft.Chain("leaving", "output", "filter", -311),  # and this one is before them
 )
 _BOTH_SLOTS, _SENDER_SLOT, _RECEIVER_SLOT = datagram_bytes(2, 2), datagram_bytes(2, 1), datagram_bytes(3, 1)
 """Fields of the UDP payload, by offset and length."""
@@ -83,11 +83,11 @@ class RelayRules:
         self._port, self._set_gro = mesh_port, set_gro
         self._owned = {table.family: own_tables.own(table) for table in RELAY.values()}
         self._lock = threading.Lock()
-        self._is_written = False
-        self._rejection, self._rejected_at = "", 0.0
+        self._is_written = False  # whether the last write has succeeded. Otherwise ``differences`` retries
+        self._rejection, self._rejected_at = "", 0.0  # the kernel's last error, and its time
         comments = [comment for table in self._owned.values() for comment in table.comments()]
         self.tables = RelayTables(_parse(comments, RelayedPath), _parse(comments, RelayClient))
-        self._was_relay = bool(self.tables.clients)
+        self._was_relay = bool(self.tables.clients)  # at the last ``_queue_differences``
         self.use(self.tables)
 
     def use(self, tables: RelayTables) -> None:
@@ -132,7 +132,8 @@ class RelayRules:
         If this host has just stopped being a relay, the programs are removed.
         """
         is_relay = bool(self.tables.clients)
-        role_changed, self._was_relay = is_relay != self._was_relay, is_relay
+        role_changed = is_relay != self._was_relay
+        self._was_relay = is_relay
         if role_changed and not is_relay:
             await asyncio.to_thread(fair_queue.remove_programs)
         if not is_relay or not (complete or role_changed):
@@ -152,7 +153,7 @@ class RelayRules:
         try:
             self._write()
         except OSError as error:
-            if not self.problems():
+            if not self.problems():  # log only the first of a series of rejections
                 log.warning("the kernel rejected the rules for relays; this is tried again: %s", error)
             self._rejection, self._rejected_at = error.strerror or str(error), time.monotonic()
         else:
@@ -176,6 +177,7 @@ def _rules(tables: RelayTables, family: str, mesh_port: int) -> list[nft.Rule]:
     """
     paths = _of_family(tables.paths, family)
     to_alias = match(_DESTINATION_PORT, {"range": [ALIAS_PORTS[0], ALIAS_PORTS[-1]]})
+    # A rule is (chain, comment, expressions). ``rewriting`` builds the rules that change a matching packet.
     rules: list[nft.Rule] = [
         ("leaving", "", [to_alias, match(field(family, "daddr"), relay_ip), *_alternate_ttl(family)])
         for relay_ip in sorted({path.ip for path in paths})
@@ -200,13 +202,18 @@ def _rules(tables: RelayTables, family: str, mesh_port: int) -> list[nft.Rule]:
 def _path_rules(path: RelayedPath, family: str, wireguard_port: int) -> Iterator[nft.Rule]:
     """Steps 1 and 3, on an end."""
     to_alias = [match(_DESTINATION_PORT, path.alias_port), match(field(family, "daddr"), path.ip)]
-    add_slots = put(_BOTH_SLOTS, path.own_slot << 8 | path.peer_slot)
+    add_slots = put(_BOTH_SLOTS, _slots(sender=path.own_slot, receiver=path.peer_slot))
     yield "leaving", _comment(path), [*to_alias, add_slots, put(_DESTINATION_PORT, path.port), ACCEPT]
 
-    from_peer = match(_BOTH_SLOTS, (path.peer_slot + FORWARDED) << 8 | path.own_slot)
+    from_peer = match(_BOTH_SLOTS, _slots(sender=path.peer_slot + FORWARDED, receiver=path.own_slot))
     from_relay = [match(field(family, "saddr"), path.ip), match(_SOURCE_PORT, path.port)]
     ports = [put(_SOURCE_PORT, path.alias_port), put(_DESTINATION_PORT, wireguard_port)]
     yield from rewriting("senders", "", [from_peer, *from_relay], [put(_BOTH_SLOTS, 0), *ports], ACCEPT)
+
+
+def _slots(sender: int, receiver: int) -> int:
+    """The value of ``_BOTH_SLOTS``."""
+    return (sender << 8) | receiver
 
 
 def _client_rules(client: RelayClient, family: str, mesh_port: int) -> Iterator[nft.Rule]:
