@@ -17,6 +17,7 @@ from tulle.mesh.peername import PeerName, parse_name
 from tulle.networks.address_arguments import parse_subnet
 
 _DURATION = re.compile(r"(\d{1,6}(?:\.\d{1,6})?)(ms|s|m)?\Z", re.ASCII)
+_UNIT_SECONDS = {"ms": 0.001, "s": 1.0, "m": 60.0}
 _MAX_GROUP_ID = (1 << 32) - 2
 LOG_LEVELS = ("debug", "info", "warning", "error")
 
@@ -42,8 +43,8 @@ def port_ranges(text: str) -> tuple[range, ...]:
 def seconds(text: str, low: float, high: float) -> float:
     """A duration such as ``5``, ``5s``, ``500ms`` or ``1m``, in seconds from ``low`` to ``high``."""
     match = _DURATION.match(text.strip())
-    value = float(match[1]) * {"ms": 0.001, "m": 60.0}.get(match[2], 1.0) if match else -1.0
-    if not low <= value <= high:
+    value = float(match[1]) * _UNIT_SECONDS[match[2] or "s"] if match else None
+    if value is None or not low <= value <= high:
         raise UserError(f"{text!r} is not a time from {low:g}s to {high:g}s; write it like 5s or 500ms")
     return value
 
@@ -131,7 +132,9 @@ def addresses_or_subnets(text: str) -> tuple[IPv4Network | IPv6Network, ...]:
 
 def _ipv6_subnet(text: str) -> IPv6Network:
     try:
-        interface = IPv6Interface(text if "/" in text and "%" not in text else "")
+        if "/" not in text or "%" in text:  # Python would accept a single address, and a zone
+            raise ValueError
+        interface = IPv6Interface(text)
     except ValueError:
         raise UserError(
             f"{text!r} is not of the form address/prefix-length; write it like 2001:db8::/32"

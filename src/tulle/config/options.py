@@ -303,7 +303,7 @@ def parse_options(raw: Raw) -> LaunchOptions:
     _check_together(options, given)
     address = options.http_addr
     if isinstance(address, TcpAddress) and not (address.local_only or options.insecure_listeners):
-        return replace(options, http_addr=None, closed_http_addr=address)
+        return replace(options, http_addr=None, closed_http_addr=address)  # see ``closed_listeners``
     return options
 
 
@@ -321,7 +321,8 @@ def closed_listeners(options: LaunchOptions) -> list[FlagError]:
         )
         closed.append(FlagError("http_addr", text))
     is_on_tcp = not options.no_proxy and any(isinstance(each, TcpAddress) for each in options.proxy_listen)
-    if is_on_tcp and options.has_tls_options and not (options.tlscacert or options.may_admit_anybody):
+    has_tls_without_ca = options.has_tls_options and not options.tlscacert  # so no client can be verified
+    if is_on_tcp and has_tls_without_ca and not options.may_admit_anybody:
         text = "every TCP client would be root; add --tlsverify and --tlscacert, or --insecure-listeners"
         closed.append(FlagError("proxy_listen", text))
     return closed

@@ -55,12 +55,13 @@ class _Merger:
     def add(self, host: str, problems: Sequence[ProblemReport]) -> None:
         """Add all problems of one host. They are compared only with earlier hosts' problems."""
         first_new = len(self.merged)
-        indexes = [self._place(host, problem) for problem in problems]
+        indexes = [self._place(host, problem) for problem in problems]  # where each is in ``merged``
         for problem, index in zip(problems, indexes, strict=True):
             if index < first_new:  # a repetition
                 continue
             for subject in (*_subjects(host, problem), _kind(problem)):
                 self._index_of.setdefault(subject, index)
+            # ``cause`` is the index of the problem from which this one follows. Translate it for ``merged``.
             if problem.cause is not None and _has_valid_cause(problem, problems):
                 self.merged[index] = structs.replace(self.merged[index], cause=indexes[problem.cause])
 

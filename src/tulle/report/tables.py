@@ -58,14 +58,15 @@ def attention(report: Report) -> str:
 
 def _overview(report: Report, is_healthy: bool) -> str:
     """How many hosts and containers there are, in one line."""
-    connected = {host.name for host in report.hosts if host.connected}
+    gossiping = {host.name for host in report.hosts if host.connected}
     owners = {share.peer for share in shares(report)}
-    known = connected | {  # an absent host is counted if it is a permanent member, or keyless with addresses
+    known = gossiping | {  # an absent host is counted if it is a permanent member, or keyless with addresses
         host.name
         for host in report.hosts
         if host.role == "permanent" or (host.role == "keyless" and host.name in owners)
     }
-    connected -= {host.name for host in report.hosts if listed_state(host) == "unreachable"}
+    # Frames may fail to reach a host even if gossip does.
+    connected = gossiping - {host.name for host in report.hosts if listed_state(host) == "unreachable"}
     hosts = f"{len(connected)} of {len(known)} hosts" if known > connected else f"{len(connected)} hosts"
     attached = len({container.container for container in report.containers} - {EXPOSED_HOST})
     words = [
@@ -308,7 +309,7 @@ def dns(report: Report) -> str:
         for entry in report.dns.entries
         if not entry.tombstone
     ]
-    return _table(sorted(rows), (12, 15, 12))
+    return _table(sorted(rows), min_widths=(12, 15, 12))
 
 
 def ipam(report: Report) -> str:
@@ -353,7 +354,7 @@ def groups(report: Report) -> str:
     everything = [shown for name, shown in labels.items() if name not in selective]
     if everything:
         rows.append(("all groups", ", ".join(everything)))
-    return _table(rows, (15,))
+    return _table(rows, min_widths=(15,))
 
 
 def members(report: Report) -> str:
@@ -362,7 +363,7 @@ def members(report: Report) -> str:
         (member.nick_name, member.name, member.key, _origin(member), member.state)
         for member in report.members
     )
-    return _table(rows, (12, 17, 39, 30))
+    return _table(rows, min_widths=(12, 17, 39, 30))
 
 
 def _origin(member: MemberReport) -> str:
@@ -370,7 +371,7 @@ def _origin(member: MemberReport) -> str:
     if not member.admitted_by:
         return "first host"
     how = "invited by" if member.invited else "password, by"
-    when = member.admitted_at[:16].replace("T", " ")
+    when = member.admitted_at[:16].replace("T", " ")  # the date, the hour and the minute
     return f"{how} {member.admitted_by} {when}".rstrip()
 
 

@@ -235,8 +235,9 @@ class _PipelineParser:
     def _number(self, text: str) -> int | float:
         integer = re.fullmatch(r"[+-]?(0[xX][0-9a-fA-F_]+|[0-9_]+)", text)
         octal = integer is not None and re.match(r"[+-]?0[0-9_]", text)
+        base = 8 if octal else 0  # 0: Python reads the prefix, but it would refuse Go's octal form, as in 017
         try:
-            return int(text, 8 if octal else 0) if integer else float(text)
+            return int(text, base) if integer else float(text)
         except ValueError:
             raise self._error(f"{text} is not a number") from None
 
@@ -248,7 +249,8 @@ class _PipelineParser:
     def _take(self, mark: str) -> bool:
         """Skip the next token if its text is ``mark``. Returns whether it was skipped."""
         matches = self._position < len(self._tokens) and self._tokens[self._position].text == mark
-        self._position += matches
+        if matches:
+            self._position += 1
         return matches
 
     def _error(self, text: str) -> TemplateError:

@@ -85,8 +85,8 @@ class Renderer:
         for key, item in items:
             self._step()
             outer_count = len(self._variables)
-            # With one name, it gets the item; with two, the key and the item.
-            self._set(block.pipeline, names, [key, item][-len(names) :] if names else [])
+            if names:
+                self._set(block.pipeline, names, [key, item] if len(names) == 2 else [item])
             self._nodes(block.body, item)
             del self._variables[outer_count:]
         if not items:
