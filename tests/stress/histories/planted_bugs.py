@@ -59,7 +59,7 @@ BUGS = {
     "a-port-is-free-after-down": Bug(
         (Promise.PORT_OWNER,),
         "resources/containers/port_plan.py",
-        ' and is_due(("unused", claim.key), kept):',
+        ' and is_due(("unused", claim.key), kept_seconds):',
         ":",
         test=_CLAIMS,
     ),

@@ -77,6 +77,7 @@ class ProjectCommands:
         reports: list[ClaimReport] = []
         for project in self._ledger.projects(ClaimKind.DATA, ClaimKind.LOST, ClaimKind.PROJECT):
             owners = self._ledger.of(project)
+            # ``reversed`` lets the best claim of each service and host overwrite the others.
             on_data = {
                 (each.service, each.host): each for each in reversed(owners.standing) if volumes_of(each)
             }
@@ -105,6 +106,7 @@ class ProjectCommands:
         self._require_permanent()
         seen = await self._observer.look(project, self._ledger.of(project).claims)
         owners, claims = self._ledger.of(project), list[Claim]()
+        # 1. The services. ``rivals`` are the other hosts' claims that stand now, but not afterwards.
         for service in services:
             moved = takeover(owners, self._me, project, service, self._observer.containers(project))
             if not moved:
@@ -117,19 +119,24 @@ class ProjectCommands:
         ]
         readers = self._readers(rivals)
         empty = {rival.service for rival in rivals if self._running(rival) and not _has_files(seen, rival)}
+        # 2. The project's name, if any host claims it.
         if names := owners.names():
             own = next((claim for claim in names if claim.host == self._me), None)
             new = owners.endings.renewed(Claim(host=self._me, kind=ClaimKind.PROJECT, project=project))
             claims.append(structs.replace(own or new, is_confirmed=True))
         elif not services and not ports:
             raise UserError(self._explain_no_service(project), 404)
+        # 3. The ports.
         port_owners = self._channel.port_owners
         for port in ports:
             claims.append(port_owners.takeover(port, project))
             rivals += [rival for rival in port_owners.claims_on(port) if rival.project != project]
         is_new = len(self._replaced(claims)) < len(claims)
         result = Takeover(
-            bool(rivals) or is_new, list(map(self._report, rivals)), sorted(readers), sorted(empty)
+            changed=bool(rivals) or is_new,
+            previous=list(map(self._report, rivals)),
+            readers=sorted(readers),
+            empty=sorted(empty),
         )
         if not is_preview:
             await self._write(claims)
@@ -166,6 +173,7 @@ class ProjectCommands:
         """End the claims on these services and ports. If neither is given, end the claims on the name."""
         self._require_permanent()
         owners, released, endings = self._ledger.of(project), list[Claim](), list[Claim]()
+        # ``released`` are claims in effect, which are checked and reported. ``endings`` end beaten claims.
         for service in services:
             if not (claims := released_by(owners, service)):
                 raise UserError(
@@ -180,7 +188,8 @@ class ProjectCommands:
             released += claims
         if not services and not ports:
             names = owners.names()
-            if not (released := [claim for claim in names if not self._running(claim)] or names):
+            released = [claim for claim in names if not self._running(claim)] or names  # prefer unused ones
+            if not released:
                 raise UserError(self._explain_no_service(project), 404)
         for claim in released:
             self._require_releasable(claim, is_lost=claim in owners.lost)
@@ -194,7 +203,7 @@ class ProjectCommands:
             raise UserError(
                 f"{host} still runs {some_of(sorted(each.name for each in running))}; stop that first", 409
             )
-        if claim.kind is ClaimKind.DATA and claim.volumes is None and not is_lost:
+        if claim.kind is ClaimKind.DATA and claim.volumes is None and not is_lost:  # 0.16 wrote it
             raise UserError(
                 f"{host} runs tulle 0.16, and would keep starting {claim.service}; upgrade it first, or run"
                 f" {claim_command(claim.project, claim.service)} on another host",

@@ -7,6 +7,9 @@ exited since the last plan, or Compose may have just created a volume. So the ob
 1. ``container_changed`` and ``volumes_listed`` record what the runtimes report.
 2. ``look`` reads the disk, and returns the observations for one plan.
 3. ``planned`` forgets the events that this plan has seen.
+
+A container is *described* once the runtime has reported its labels and mounts. It is *found* if its run began
+before this daemon started.
 """
 
 import asyncio
@@ -63,7 +66,8 @@ class Observer:
             for ids in (self._undescribed, self._earlier, self._tolerated):
                 ids.discard(before.id if before is not None else "")
             return changed
-        if before is None and after.runtime in self._inventory.unlisted:
+        is_from_first_listing = before is None and after.runtime in self._inventory.unlisted
+        if is_from_first_listing:
             self._earlier.add(after.id)
         if not after.is_described and after.id not in self._earlier:
             self._undescribed.add(after.id)
@@ -119,7 +123,8 @@ class Observer:
         keeps how it last ran."""
         described, endpoints = local_container(container), self._endpoints_of(container)
         owner = self._inventory.network_owner(container) or container
-        if endpoints or (old is not None and old.has_run and not container.runs):
+        has_stopped = old is not None and old.has_run and not container.runs
+        if endpoints or has_stopped:
             uses_tulle = bool(endpoints) or (old is not None and old.uses_tulle)
         elif owner.interfaces and not self._inventory.endpoints_of(owner):
             # A bridge may have the name of a tulle network. A container that exits loses its endpoints first.
@@ -170,12 +175,13 @@ class Observer:
 
     def _add_volumes(self, project: str, container: ContainerInfo, local: LocalContainer) -> None:
         """Remember a container's named volumes, which must still be watched after it is removed."""
-        is_created = container.id not in self._earlier
+        is_new_container = container.id not in self._earlier
         mounted = (*(container.data or ()), *(container.other_mounts or ()))
-        created = {mount.volume for mount in mounted if mount.is_from_compose and is_created}
+        created = {mount.volume for mount in mounted if mount.is_from_compose and is_new_container}
         for mount in local.mounts:
             if mount.volume.storage is Storage.NAMED:
                 volumes = self._volumes.setdefault(project, {})
+                # A reader does not replace a known mount, and adds only a volume that Compose has created.
                 known = volumes.get(mount.volume.key, mount) if mount.access is Access.READS else mount
                 if known.access is not Access.READS or mount.volume.key in created:
                     volumes[mount.volume.key] = structs.replace(known, is_new=mount.volume.key in created)
@@ -259,16 +265,18 @@ class Observer:
                 self._tolerated.discard(container.id)
                 if container.id in present:
                     present[container.id] = structs.replace(present[container.id], is_tolerated=False)
-            if unplanned.get(container.id) is container:
+            if unplanned.get(container.id) is container:  # no newer event has replaced it since the look
                 is_different |= unplanned.pop(container.id) != present.get(container.id)
         mounted = {mount.volume.key for container in present.values() for mount in container.mounts}
         volumes = self._volumes.pop(project, {})
         for mount in seen.volumes:
-            if volumes.get(key := mount.volume.key) is mount:
+            key = mount.volume.key
+            if volumes.get(key) is mount:  # no newer event has replaced it since the look
                 volumes[key] = structs.replace(mount, is_new=False)
                 if mount.source not in seen.directories and key not in mounted:
                     del volumes[key]
         self._has_files.pop(project, None)
+        # The project was removed from the three tables above. Put back only what is not empty.
         if unplanned:
             self._unplanned[project] = unplanned
         if volumes:

@@ -98,11 +98,11 @@ class SecondCopies:
     async def _reconcile(self) -> None:
         wanted = self._namespaces(self._inventory.get(each.id) or each for each in self.all())
         for namespace in wanted.keys() - self._blocked.keys():
-            await _set_blocked(wanted[namespace], True)
+            await _set_blocked(wanted[namespace], is_blocked=True)
             self._blocked[namespace] = wanted[namespace]
         for known in (self._blocked, self._maybe_blocked):
             for namespace in known.keys() - wanted.keys():
-                await _set_blocked(known[namespace], False)
+                await _set_blocked(known[namespace], is_blocked=False)
                 del known[namespace]
 
 

@@ -21,6 +21,8 @@ MAX_PROBLEMS = 10
 
 
 class ClaimStatus:
+    """Finds these problems. An *owner* is the host whose claim on a service or a volume is in effect."""
+
     def __init__(self, core: Core, ledger: Ledger, observer: Observer, copies: SecondCopies) -> None:
         self._inventory, self._channel = core.inventory, core.runner.node.containers
         self._ledger, self._observer, self._copies = ledger, observer, copies
@@ -133,9 +135,8 @@ class ClaimStatus:
 
     def _outdated(self) -> Iterator[Problem]:
         for mark in self._channel.claims(ClaimKind.OUTDATED):
-            is_in_use = self._ledger.of(mark.project).is_owner(
-                mark.host, mark.service
-            )  # an owner's separate copy
+            # The owner of a service may use a separate copy of another host's volume.
+            is_in_use = self._ledger.of(mark.project).is_owner(mark.host, mark.service)
             if mark.host == self._ledger.me and not (mark.is_released or is_in_use):
                 facts = (
                     f"the data of {mark.service} of {mark.project} on this host is outdated ({mark.detail})"

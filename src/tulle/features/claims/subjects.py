@@ -48,9 +48,8 @@ def local_container(container: ContainerInfo) -> LocalContainer:
     for mount in container.other_mounts or ():
         access = Access.READS if mount.is_read_only else Access.SCRATCH
         mounts.append(mount_of(mount, access, service, labels.directory))
-    if (
-        labels.one_off
-    ):  # `compose run redis redis-cli` is a client, and its anonymous volumes are new and empty
+    if labels.one_off:
+        # `compose run redis redis-cli` is a client, and its anonymous volumes are new and empty.
         mounts = [mount for mount in mounts if mount.volume.storage is not Storage.CONTAINER]
     mounted = *(container.data or ()), *(container.other_mounts or ())
     return LocalContainer(
@@ -73,7 +72,8 @@ def mount_of(mount: DataMount, access: Access, service: str = "", project_direct
     A named volume is identified by its name, and a directory inside the project by its relative path. Other
     paths and the names of anonymous volumes differ between hosts, so these are identified as SERVICE:TARGET.
     """
-    key, path = f"{service}:{mount.target}" if access is Access.WRITES else "", PurePath(mount.path)
+    key = f"{service}:{mount.target}" if access is Access.WRITES else ""
+    path = PurePath(mount.path)
     if mount.is_named_volume:
         volume = Volume(storage=Storage.NAMED, key=mount.volume, shown=f"the volume {mount.volume}")
     elif mount.volume:

@@ -2,7 +2,7 @@
 
 It has the last known state of unreachable hosts too; ``node.hosts`` tells whether a host is reachable.
 
-The base class ``Replica`` gossips and stores a map of entries for each host, and this module encodes and
+The base class ``ReplicatedMaps`` gossips and stores a map of entries for each host. This module encodes and
 decodes the entries' bodies. The first letter of a key gives the type of the body: a ``HostRecord``, a
 ``ContainerRecord`` or a ``Claim``. A body that this version cannot read is stored and passed on, but not
 returned. ``host_entries`` explains the versions, the tombstones, and the *floor* that replaces old
@@ -24,16 +24,16 @@ from tulle.resources.containers.endpoint_index import EndpointIndex
 from tulle.resources.containers.host_entries import Entry, Update, size_of
 from tulle.resources.containers.port_owners import PortOwners
 from tulle.resources.containers.record import Claim, ClaimKind, ContainerRecord, HostRecord, State
-from tulle.resources.containers.replica import MAX_HOST_BYTES, MAX_KEY_LENGTH, Replica
+from tulle.resources.containers.replica import MAX_HOST_BYTES, MAX_KEY_LENGTH, ReplicatedMaps
 
-_HOST, _CONTAINER, _CLAIM = "h", "c", "o"
+_HOST, _CONTAINER, _CLAIM = "h", "c", "o"  # the first letters of the keys
 MIN_TOMBSTONES = 64
 """A host raises its floor when its tombstones outnumber both this value and its live entries."""
 _LOCAL_KINDS = ClaimKind.OUTDATED, ClaimKind.LOST, ClaimKind.ENDED
 """The kinds of its own claims that an ephemeral host still applies. Other hosts ignore all its claims."""
 
 
-class ContainersChannel(Replica):
+class ContainersChannel(ReplicatedMaps):
     """``own`` describes this host. ``stored`` are the stored records; other modules' records are ignored."""
 
     name = "tulle-containers"
@@ -48,7 +48,7 @@ class ContainersChannel(Replica):
         """Called with each host that has left the cluster, just before its entries are erased."""
         self.endpoints = EndpointIndex()
         self._ephemeral: Set[PeerName] = frozenset()
-        self._claims: dict[tuple[PeerName, str], Claim] = {}
+        self._claims: dict[tuple[PeerName, str], Claim] = {}  # by host and key
         self._project_claims: dict[ClaimKind, dict[str, set[tuple[PeerName, str]]]] = {}
         """The keys of ``_claims``, by kind and project."""
         self._port_owners: PortOwners | None = None
@@ -175,7 +175,8 @@ class ContainersChannel(Replica):
     def _erases(self, host: PeerName, update: Update) -> bool:
         """Whether an update deletes all entries of a host, and adds none."""
         entries = self._entries_of(host).entries
-        return not any(update.entries.values()) and bool(entries) and entries.keys() <= update.entries.keys()
+        only_deletes = not any(update.entries.values())
+        return only_deletes and bool(entries) and entries.keys() <= update.entries.keys()
 
     def _kept_claims(self, departed: PeerName) -> list[Claim]:
         """The claims that this host writes in place of a departed host's claims."""
@@ -213,7 +214,8 @@ class ContainersChannel(Replica):
             before = self._claims.pop((host, key), None)
             if (claim := _decode_claim(host, key, body)) is not None:
                 self._claims[host, key] = claim
-            if claim != before and (changed := claim or before) is not None:
+            changed = claim or before  # ``before`` if the claim was removed
+            if claim != before and changed is not None:
                 by_project = self._project_claims.setdefault(changed.kind, {})
                 keys = by_project.setdefault(changed.project, set())
                 (keys.remove if claim is None else keys.add)((host, key))
@@ -224,7 +226,7 @@ class ContainersChannel(Replica):
 
     def _claim_changed(self, claim: Claim) -> None:
         self.claims_generation += 1
-        if (claim.about or claim).kind is ClaimKind.PORT:
+        if (claim.about or claim).kind is ClaimKind.PORT:  # a claim on a port, or a statement about one
             self._port_owners = None
         for listener in self.claim_listeners:
             listener(claim)
@@ -275,18 +277,19 @@ class ContainersChannel(Replica):
         for key, entry in theirs.entries.items():
             ours = self._claims.get((self._me, key))
             copy = _decode_claim(self._me, key, entry.body) if entry is not None else None
-            if ours is not None and (entry is None or not entry.body):
+            is_removed_there = entry is None or not entry.body
+            is_better_there = copy is not None and (ours is None or copy.generation > ours.generation)
+            if ours is not None and is_removed_there:
                 # The other hosts have removed this claim, so it returns with the lowest rank.
                 bodies[key] = _encode(structs.replace(ours, generation=0))
-            elif (
-                entry is not None and copy is not None and (ours is None or copy.generation > ours.generation)
-            ):
+            elif entry is not None and is_better_there:
                 room -= size_of(key, entry)
                 bodies |= {key: entry.body} if room >= 0 else {}
         versions = (entry.version for entry in theirs.entries.values() if entry is not None)
         floor = max(own.last_version, theirs.floor, *versions)
         renewed = {key: Entry(next_version(floor), body) for key, body in bodies.items()}
-        self._apply(self._me, Update(floor, dict.fromkeys(own.entries) | renewed))
+        deleted = dict.fromkeys(own.entries)  # the tombstones are not renewed: the floor replaces them
+        self._apply(self._me, Update(floor, deleted | renewed))
         self.outbox.append(Broadcast(frozenset((self._me,))))
 
 
@@ -295,6 +298,7 @@ def _key_of(claim: Claim) -> str:
 
 
 def _encode[Value: (HostRecord, ContainerRecord, Claim)](value: Value) -> bytes:
+    """Encode a value without its host. ``_decode`` takes the host from the map that has the entry."""
     return msgspec.msgpack.encode(structs.replace(value, host=UNKNOWN_PEER))
 
 

@@ -39,21 +39,23 @@ def takeover(
         hosts = {claim.host for claim in owners.of_volume(volume)}
         return bool(hosts) and hosts.isdisjoint({host, *(claim.host for claim in previous)})
 
+    # A volume that only a third host owns stays there, unless the service has no other volume.
     moved = [volume for volume in volumes.values() if not is_shared_with_third_host(volume)]
-    subjects = {each.subject for each in local} | {claim.subject for claim in previous} or {service}
-    firsts = [
+    subjects = ({each.subject for each in local} | {claim.subject for claim in previous}) or {service}
+    new_claims = [
         owners.endings.renewed(Claim(kind=ClaimKind.DATA, project=project, subject=subject, volumes=()))
         for subject in sorted(subjects)
     ]
-    generation = next_generation([*firsts, *owners.standing, *owners.beaten])
+    generation = next_generation([*new_claims, *owners.standing, *owners.beaten])
+    # If this host has inherited its claim from its previous peer ID, the new claims keep that ID.
     inherited = max((claim.previous_host for claim in previous if claim.host == host), default=PeerName(0))
     is_job = not local and any(claim.is_job for claim in previous)
     return [
         with_volumes(
-            structs.replace(first, host=host, generation=generation, previous_host=inherited, is_job=is_job),
+            structs.replace(new, host=host, generation=generation, previous_host=inherited, is_job=is_job),
             moved or volumes.values(),
         )
-        for first in firsts
+        for new in new_claims
     ]
 
 

@@ -14,6 +14,10 @@ A host that has lost its state gets a new peer ID. It recognizes the claims of i
 fingerprints of their directories, and *inherits* them. A clone of a machine has the same fingerprints, so
 nothing is inherited from a connected host. A host that stays connected for ``CLONE_AFTER`` is a clone for
 good.
+
+A statement refers to another claim through ``Claim.about``. A LOST statement preserves the claim of a host
+that has left the cluster, and an ENDED statement ends a claim. A claim's generation is ``FIRST`` at first,
+and higher after a user's command. It is ``PROVISIONAL``, the lowest, if the host joined with the container.
 """
 
 from collections.abc import Hashable, Iterable, Mapping, Sequence
@@ -125,7 +129,7 @@ class _Planner:
             self._replace([ClaimKind.PORT], on_ports)
             self._deadlines |= {"queue": self._now + QUEUE_RECHECK} if ports.queues else {}
         claims = list(self._own.values())
-        return Plan(claims, self._deadlines, self._clones, self._erased, bool(self._undecided))
+        return Plan(claims, self._deadlines, self._clones, self._erased, is_waiting=bool(self._undecided))
 
     # -- a previous peer ID ----------------------------------------------------------------------------------
 
@@ -158,7 +162,8 @@ class _Planner:
             generations = [claim.generation for claim in on_data if claim.service == lost.service]
             if lost.service in marked or not self._is_here(lost):
                 continue
-            if lost.kind is ClaimKind.OUTDATED and max(generations, default=PROVISIONAL) == PROVISIONAL:
+            is_at_most_provisional = max(generations, default=PROVISIONAL) == PROVISIONAL
+            if lost.kind is ClaimKind.OUTDATED and is_at_most_provisional:
                 self._put(lost)
             elif lost.kind is ClaimKind.DATA and lost.host == self._me and not generations:
                 self._put(structs.replace(lost, generation=PROVISIONAL))
@@ -204,6 +209,7 @@ class _Planner:
     def _mark(self, service: str, volumes: Iterable[Volume], *, is_released: bool = False) -> None:
         """Store that this host's copy of these volumes is outdated."""
         new = Claim(kind=ClaimKind.OUTDATED, project=self._seen.project, subject=service, volumes=())
+        # The mark stays released only if all its volumes were released, so a new mark begins as released.
         old = self._own.get(new.key, structs.replace(new, is_released=True))
         if used := [volume for volume in volumes if not volume.is_awaited]:
             mark = structs.replace(old, is_released=is_released and old.is_released)
@@ -215,11 +221,12 @@ class _Planner:
         The mark of a copy that a user has only released stops nothing. It becomes a normal mark as soon as
         another host claims the service or a volume.
         """
-        kept, is_released = [], mark.is_released and not self._foreign(self._owners.of_service(mark.service))
+        kept = []
+        is_released = mark.is_released and not self._foreign(self._owners.of_service(mark.service))
         for volume in volumes_of(mark):
             owners = self._owners.of_volume(volume)
-            is_owned = len(owners) > len(self._foreign(owners))
-            if not (is_owned or self._is_gone(volume) or self._is_emptied(volume)):
+            is_owned_here = any(owner.host == self._me for owner in owners)
+            if not (is_owned_here or self._is_gone(volume) or self._is_emptied(volume)):
                 kept.append(volume)
                 is_released = is_released and not owners
         self._reduce(structs.replace(mark, is_released=is_released), kept)
@@ -242,7 +249,8 @@ class _Planner:
         if is_deleted and (container.is_removed or not container.runs):
             return
         # A container that 0.16 has allowed here goes on, with a shared claim that displaces no other host.
-        if container.is_tolerated and not ((is_owner and written) or marks or self._seen.is_ephemeral):
+        follows_normal_rules = (is_owner and written) or marks or self._seen.is_ephemeral
+        if container.is_tolerated and not follows_normal_rules:
             if written or foreign:
                 shared = structs.replace(self._new_claim(container), generation=FIRST, is_shared=True)
                 self._put(with_volumes(structs.replace(shared, is_upgraded=True), written))
@@ -366,17 +374,16 @@ class _Planner:
                     self._put(ending(other))
         owners = self._owners
         for own in (*self._mine(ClaimKind.LOST), *self._mine(ClaimKind.ENDED)):
-            equal = (each for each in self._others if structs.replace(each, host=self._me) == own)
-            if not self._is_needed(own, owners) or any(each.host < self._me for each in equal):
+            duplicates = (each for each in self._others if structs.replace(each, host=self._me) == own)
+            if not self._is_needed(own, owners) or any(each.host < self._me for each in duplicates):
                 self._drop(own)
 
     def _is_needed(self, statement: Claim, owners: DataOwners) -> bool:
         """Whether a LOST or ENDED statement of this host still has an effect."""
         about = statement.about or statement
         is_member = about.host in self._seen.members
-        if (
-            statement.kind is ClaimKind.LOST and is_member
-        ):  # the host is back, and may restore its claim from it
+        if statement.kind is ClaimKind.LOST and is_member:
+            # The host is back, and may restore its claim from the statement.
             return not (owners.endings.of(about) or self._is_due(("back", statement.key), KEPT_AFTER_RETURN))
         if about.kind is ClaimKind.OUTDATED:  # needed until the copy's host is back under another peer ID
             decided = *owners.outdated(), *(each for each in owners.standing if each.generation >= FIRST)
@@ -414,7 +421,8 @@ class _Planner:
             # A project whose directory is elsewhere, as with DOCKER_HOST, ends with its containers. The
             # claim stays if other hosts have the name too, because this host's next start would be refused.
             is_abandoned = not seen.containers and len(self._owners.of_kind(ClaimKind.PROJECT)) == 1
-            if seen.deleted >= set(own.locations) if own.locations else is_abandoned:
+            has_ended = (seen.deleted >= set(own.locations)) if own.locations else is_abandoned
+            if has_ended:
                 self._drop(own)
 
     @property
@@ -433,6 +441,7 @@ class _Planner:
             self._own[claim.key], self._index = claim, None
 
     def _replace(self, kinds: Sequence[ClaimKind], claims: Iterable[Claim]) -> None:
+        """Replace all of this host's claims of these kinds."""
         self._own = {key: claim for key, claim in self._own.items() if claim.kind not in kinds}
         self._index = None
         for claim in claims:

@@ -149,11 +149,11 @@ def volumes_of(claim: Claim) -> Sequence[Volume]:
     keys = [claim.subject] if claim.kind is ClaimKind.UNCLAIMED else claim.mounts or [f"{claim.service}:"]
     volumes = []
     for key in keys:
-        is_named = ":" not in key
+        is_named = ":" not in key  # the key of a directory is SERVICE:TARGET
         likely = tuple(
             location
             for location in claim.locations
-            if (f"/volumes/{key}/" in location.path if is_named else "/volumes/" not in location.path)
+            if ((f"/volumes/{key}/" in location.path) if is_named else ("/volumes/" not in location.path))
         )
         volumes.append(
             Volume(

@@ -4,6 +4,9 @@ A claim on data covers a service together with the volumes that the service writ
 the order of their rank. A claim is *beaten* if a better claim of another host has its service, or if better
 claims have all its volumes. Otherwise it *stands*. So one host wins a service as a whole, even if the service
 shares a volume with a service on another host.
+
+A claim of the kind UNCLAIMED is a *notice*: its host has files in a volume that no host owns. The module
+``notices`` also explains the kind LATECOMER.
 """
 
 from collections.abc import Iterable, Iterator, Sequence, Set
@@ -61,7 +64,8 @@ class DataOwners:
         for claim in sorted(on_data, key=lambda claim: (rank(claim), claim.subject), reverse=True):
             if (claim.host, claim.service) not in inherited and not self.endings.of(claim):
                 kept = self.kept_volumes(claim)
-                (self.beaten if volumes_of(claim) and not kept else self.standing).append(claim)
+                is_beaten = volumes_of(claim) and not kept
+                (self.beaten if is_beaten else self.standing).append(claim)
                 self._owned_volumes += [(claim, kept)] if kept else []
 
     # -- who owns what ---------------------------------------------------------------------------------------
@@ -151,11 +155,11 @@ class DataOwners:
         if (obstacle := next(self.foreign_mounts(host, container), None)) is not None or is_owner:
             return obstacle
         notices = [notice for notice in self.of_kind(ClaimKind.UNCLAIMED) if notice.host != host]
-        free = scratch_keys([container, *siblings]) if notices else set()
+        scratch = scratch_keys([container, *siblings]) if notices else set()
         for mount in container.mounts:
             others = [notice for notice in notices if covers(notice, mount.volume)]
-            is_open = others and mount.volume.key not in free and not self.of_volume(mount.volume)
-            if is_open and not self._may_be_first(host, mount):
+            is_disputed = others and mount.volume.key not in scratch and not self.of_volume(mount.volume)
+            if is_disputed and not self._may_be_first(host, mount):
                 return Obstacle(Cause.UNCLAIMED, mount, others)
         return None
 
@@ -194,14 +198,14 @@ def _displaces(better: Claim, claim: Claim) -> bool:
     """Whether ``better`` takes from ``claim`` the service or the volumes that both cover.
 
     Claims that 0.16 allowed side by side, such as those of two services with the same volume, do not displace
-    each other. Only a user's command ends that.
+    each other. Only a user's command ends that. A claim's *subject* is its service, together with the
+    ``container_name`` and ``hostname``.
     """
     if better.host == claim.host or rank(better) < rank(claim) or not volumes_of(better):
         return False
     is_same_subject = better.subject == claim.subject
-    if better.generation > claim.generation and (
-        is_same_subject or (better.generation > FIRST and not is_from_before(better))
-    ):
+    is_users_decision = better.generation > FIRST and not is_from_before(better)
+    if better.generation > claim.generation and (is_same_subject or is_users_decision):
         return True
     if better.is_shared or claim.is_shared:
         return False

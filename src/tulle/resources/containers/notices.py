@@ -24,29 +24,30 @@ def notices(owners: DataOwners, seen: Observations, left_over: Iterable[Volume])
     """This host's notices and latecomers. ``left_over``: the directories of claims that have just ended."""
     own = [claim for claim in owners.claims if claim.host == seen.host]
     before = {claim.subject: claim for claim in own if claim.kind in NOTICE_KINDS}
+    # The candidates: the directories of earlier notices and ended claims, and the project's present mounts.
     remembered = [*left_over, *(volume for claim in before.values() for volume in volumes_of(claim))]
     mounts = [
         Mount(volume=volume, source=volume.locations[0].path) for volume in remembered if volume.locations
     ]
     mounts += [*seen.volumes, *(mount for container in seen.containers for mount in container.written)]
     in_use = {mount.volume.key for each in seen.containers if each.runs for mount in each.written}
-    new = {mount.volume.key for mount in mounts if mount.is_new}
+    just_created = {mount.volume.key for mount in mounts if mount.is_new}
     scratch = scratch_keys(seen.containers) | {
         mount.volume.key for mount in seen.volumes if mount.access is Access.SCRATCH
     }
-    accounted = [claim for claim in own if claim.kind in (ClaimKind.DATA, ClaimKind.OUTDATED)]
+    claims_and_marks = [claim for claim in own if claim.kind in (ClaimKind.DATA, ClaimKind.OUTDATED)]
     found = []
     for key, mount in {mount.volume.key: mount for mount in mounts}.items():
-        is_accounted = any(covers(claim, mount.volume) for claim in accounted)
-        if key in scratch or is_accounted or mount.volume.storage is Storage.CONTAINER:
+        is_claimed_or_marked = any(covers(claim, mount.volume) for claim in claims_and_marks)
+        if key in scratch or is_claimed_or_marked or mount.volume.storage is Storage.CONTAINER:
             continue
         old, directory = before.get(key), seen.directories.get(mount.source)
-        if directory is None:  # it may be on a disk that is not mounted
-            found += [old] if old is not None and not seen.deleted >= set(old.locations) else []
+        if directory is None:  # it may be on a disk that is not mounted, so its notice stays until a deletion
+            found += [old] if old is not None and not set(old.locations) <= seen.deleted else []
         elif directory.has_files or key in in_use:
             volume = structs.replace(mount.volume, locations=(directory.location,))
             same_directory = old if old and old.locations == volume.locations else None
-            kind = _kind(owners, seen, volume, same_directory, key in new)
+            kind = _kind(owners, seen, volume, same_directory, is_new=key in just_created)
             claim = Claim(host=seen.host, kind=kind, project=seen.project, subject=key, volumes=())
             found.append(with_volumes(claim, [volume]))
     return found

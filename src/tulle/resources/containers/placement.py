@@ -169,8 +169,8 @@ class _Planner:
             decision = by_data[service.name]
             if decision is not None and decision.hosts and hosts.isdisjoint(decision.hosts):
                 raise self._contradiction(service, decision.hosts)
-        free = self._without_owner(group, allowed, bool(labelled))
-        decided = {name: decision or free for name, decision in by_data.items()}
+        by_other_rules = self._without_owner(group, allowed, has_label=bool(labelled))
+        decided = {name: decision or by_other_rules for name, decision in by_data.items()}
         decided |= self._refused_here(group, decided)
         return decided | self._without_port(group, decided)
 
@@ -182,6 +182,7 @@ class _Planner:
         The service's own claim comes first, because a group may already be split between hosts: two databases
         on different hosts may both mount ./backups.
         """
+        # The service itself, then the services to which it is attached, then the rest of its group.
         partners = sorted(group, key=lambda one: (one is not service, one.name not in service.attached_to))
         for partner in partners:
             if claims := self._claims(partner):
@@ -194,21 +195,24 @@ class _Planner:
                     hosts, Rule.DATA, "has its data" if owner == service.name else f"with {owner}"
                 )
         written = [mount for member in group for mount in member.written]
-        named = self._with_files(mount for mount in written if mount.volume.storage is Storage.NAMED)
-        stored = [
+        # No host has a claim, so unclaimed files decide. Those in named volumes or a data store are data.
+        in_volumes = self._with_files(mount for mount in written if mount.volume.storage is Storage.NAMED)
+        of_stores = [
             mount for member in group for mount in member.written if mount.source in member.store_directories
         ]
-        copies = named | self._with_files(stored) | {self._me for mount in stored if mount.has_files}
+        in_stores = self._with_files(of_stores) | {self._me for mount in of_stores if mount.has_files}
+        copies = in_volumes | in_stores  # the hosts that have data
         if len(copies) > 1:
             writer = next(partner.name for partner in partners if partner.written)
             return self._undecided(f"{' and '.join(self._names(copies))} have files in its volumes", writer)
         # Users copy directories to each host, so files in them decide only if this host has none.
-        hosts = named or self._with_files(mount for mount in written if not mount.has_files)
+        hosts = in_volumes or self._with_files(mount for mount in written if not mount.has_files)
         return (
             _Decision({min(hosts, key=self._order)}, Rule.DATA, "has files in its volumes") if hosts else None
         )
 
     def _claims(self, service: Service) -> list[Claim]:
+        """The claims on a service, or else the first claim on a volume that it mounts."""
         if service.is_replicated:
             return []
         of_mounts = (claim for mount in service.mounts for claim in self._owners.of_volume(mount.volume))
@@ -260,10 +264,8 @@ class _Planner:
         return _Decision(set(), Rule.UNDECIDED, f"{facts}; run `{command}` on the host with the right data")
 
     def _contradiction(self, service: Service, hosts: Set[PeerName]) -> UserError:
-        owner, subject = (
-            self._names(hosts)[0],
-            f"{shell_word(self._cluster.project)} {shell_word(service.name)}",
-        )
+        owner = self._names(hosts)[0]
+        subject = f"{shell_word(self._cluster.project)} {shell_word(service.name)}"
         return UserError(
             f"the data of {service.name} is on {owner}, which its label {HOSTS} does not list; remove the"
             f" label, or run `tulle project move {subject} SSH_TARGET` on {owner}",
@@ -277,7 +279,8 @@ class _Planner:
         label, known = service.label or "", self._names(self._hosts)
         unknown = [name for name in names_in(label) if not any(is_listed(host, name) for host in known)]
         hosts = {host.id for host in self._hosts.values() if is_listed(host.name, label)}
-        for name in unknown or ([] if hosts else [label]):
+        invalid = unknown or ([] if hosts else [label])  # a label without any name is invalid as a whole
+        for name in invalid:
             nearest = get_close_matches(name, known, 1, cutoff=0.4)
             hint = f"did you mean {nearest[0]}?" if nearest else "`tulle host ls` lists the hosts"
             text = f"the label {HOSTS} of {service.name} lists {name[:80]!r}, which is not a host; {hint}"
@@ -296,7 +299,7 @@ class _Planner:
         if self._me in allowed - outdated and any(service.has_restored_files for service in group):
             return _Decision({self._me}, Rule.DATA, "has files in its volumes")
         present = allowed & {replica.host for replica in self._cluster.replicas if replica.service in names}
-        if has_data and present:
+        if has_data and present:  # a group with data gets only one host
             present = {self._me if self._me in present else min(present, key=self._order)}
         if names & self._named and self._me in allowed:
             return _Decision({self._me} if has_data else {self._me, *present}, Rule.NAMED, "you specified it")
@@ -310,7 +313,8 @@ class _Planner:
             if self._hosts[host].connected and not self._hosts[host].is_ephemeral
         }
         # With a label, the fallback is not this host: each listed host would then start its own copy.
-        candidates = usable & with_project or ((usable or allowed) if has_label else {self._me})
+        fallback = (usable or allowed) if has_label else {self._me}
+        candidates = (usable & with_project) or fallback
         return _Decision({min(candidates, key=self._order)}, Rule.NEW, "new")
 
     def _with_outdated_copy(self, group: Sequence[Service]) -> set[PeerName]:
@@ -326,7 +330,7 @@ class _Planner:
         if decision.rule in (Rule.STAYS, Rule.NAMED) and len(decision.hosts) > 1:
             notes.append(f"on several hosts without the label {HOSTS}")
         listed = [host for host in self._hosts.values() if is_listed(host.name, service.label or "")]
-        if service.written and len(decision.hosts) == 1 < len(listed):
+        if service.written and len(decision.hosts) == 1 and len(listed) > 1:
             notes.append(f"on one host only, because it has data and no label {REPLICATED}")
         if decision.rule is Rule.NEW and self._me not in decision.hosts:
             notes.append("run this command there")

@@ -40,17 +40,19 @@ class PortUse(msgspec.Struct, frozen=True, kw_only=True):
 def port_claims(project: str, own: Iterable[Claim], use: PortUse, is_due: IsDue) -> list[Claim]:
     """The claims on ports that this host should have for a project. ``own`` are its present ones."""
     owners, claims = use.owners, dict[str, Claim]()
-    for claim in own:
+    for claim in own:  # keep or end the present claims
         if (port := port_in(claim.subject)) is None or owners.endings.of(claim):
             continue
-        kept, owner = KEPT_SECONDS if project else KEPT_WITHOUT_PROJECT, owners.owner(port) or claim
-        if not any(map(port.overlaps, use.requested)) and is_due(("unused", claim.key), kept):
+        kept_seconds = KEPT_SECONDS if project else KEPT_WITHOUT_PROJECT
+        owner = owners.owner(port) or claim
+        is_requested = any(map(port.overlaps, use.requested))
+        if not is_requested and is_due(("unused", claim.key), kept_seconds):
             continue
         if owner.project == project:
             claims[claim.subject] = aged(_with_rank(claim, owner), is_due, is_in_use=True, has_contact=True)
         elif owner.generation > claim.generation >= FIRST and not _is_ready(owner, use.queues.get(port)):
-            claims[claim.subject] = claim  # a handover is in progress
-    for port in use.served:
+            claims[claim.subject] = claim  # a user's command has beaten it, and the handover is in progress
+    for port in use.served:  # add the missing claims
         new, best = owners.endings.renewed(new_claim(port, project)), owners.owner(port)
         queue = use.queues.get(port)
         if best is not None and best.project == project:

@@ -38,9 +38,10 @@ MAX_HOST_BYTES = 2 << 20
 """The limit for what a host writes: several thousand containers. Another host's copy of the map may be twice
 as large, because that host may have missed removals."""
 MAX_BYTES = 128 << 20
+"""The limit for the size of all maps together."""
 MAX_HOSTS = 8192
-"""The limits for all maps together. Any member can invent peer IDs, so the map of a peer ID outside the
-topology may grow only while less than half of each limit is used."""
+"""The limit for the number of maps. Any member can invent peer IDs, so the map of a peer ID outside the
+topology may grow only while less than half of this limit and of ``MAX_BYTES`` is used."""
 MAX_KEY_LENGTH = 1024
 SAVE_DELAY = 5.0
 """Seconds for which changes gather before they are stored, so that no container's start waits for them."""
@@ -56,7 +57,7 @@ class _Part(NamedTuple):
     """One host's entries in a message."""
 
     host: PeerName
-    floor: int | None
+    floor: int | None  # None if the part has single entries, not the host's complete map
     entries: dict[Annotated[str, msgspec.Meta(min_length=1, max_length=MAX_KEY_LENGTH)], Entry]
 
     @property
@@ -77,7 +78,7 @@ def restore(key: str, value: bytes) -> tuple[PeerName, str, Entry]:
     return PeerName(int(host)), entry_key, entry
 
 
-class Replica(ABC):
+class ReplicatedMaps(ABC):
     """This host's copy of all maps. ``ContainersChannel`` extends it to write and decode the entries."""
 
     def __init__(self, me: PeerName) -> None:
@@ -111,10 +112,8 @@ class Replica(ABC):
     def erase(self, host: PeerName) -> None:
         """Remove the entries of a host that has left the cluster, on all hosts."""
         if host != self._me and (known := self._hosts.get(host)) is not None:
-            self._apply(
-                host,
-                Update(min(known.last_version + _ERASED_AHEAD, MAX_VERSION), dict.fromkeys(known.entries)),
-            )
+            floor = min(known.last_version + _ERASED_AHEAD, MAX_VERSION)
+            self._apply(host, Update(floor, dict.fromkeys(known.entries)))  # None deletes an entry
             self.outbox.append(Broadcast(frozenset((host,))))
 
     def save_now(self) -> None:
@@ -149,7 +148,7 @@ class Replica(ABC):
             if (entry := self._entries_of(host).entries.get(name)) is not None:
                 parts.setdefault(host, _Part(host, None, {})).entries[name] = entry
         messages: list[list[_Part]] = []
-        size = _MESSAGE_BYTES
+        size = _MESSAGE_BYTES  # as if a message were full, so that the first part begins one
         for host in sorted(parts):
             if size >= _MESSAGE_BYTES:
                 messages.append([])
@@ -172,8 +171,9 @@ class Replica(ABC):
             elif host == self._me:
                 self._correct(update)
             elif self._has_room(host, known, update):
-                is_complete = update.floor > known.floor or None in update.entries.values()
-                fresh |= {host} if is_complete else {(host, key) for key in update.entries}
+                # Single entries cannot express a higher floor or a deleted entry.
+                needs_whole_map = update.floor > known.floor or None in update.entries.values()
+                fresh |= {host} if needs_whole_map else {(host, key) for key in update.entries}
                 self._apply(host, update)
         return Merged(frozenset(received), frozenset(fresh), frozenset(outdated))
 
@@ -222,7 +222,8 @@ class Replica(ABC):
         return known
 
     def _has_room(self, host: PeerName, known: HostEntries, update: Update) -> bool:
-        growth, divisor = known.growth(update), 1 if host in self._topology else 2
+        growth = known.growth(update)
+        divisor = 1 if host in self._topology else 2  # see ``MAX_HOSTS``
         return growth <= 0 or (
             known.size + growth <= 2 * MAX_HOST_BYTES
             and self._size + growth <= MAX_BYTES // divisor
