@@ -123,7 +123,7 @@ def say_raw(text: str) -> None:
     """Print a result whose control characters are intended."""
     if sys.stdout is None:
         raise UserError("nothing can be printed: standard output is closed")
-    click.echo(text, nl=not text.endswith("\n") if text else False)
+    click.echo(text, nl=bool(text) and not text.endswith("\n"))
 
 
 def inform(text: str) -> None:

@@ -132,7 +132,8 @@ def upgrade(session: Session, targets: tuple[str, ...], check: bool, force: bool
         if not check:
             raise click.UsageError("specify a package, the SSH targets of other hosts, or --check")
         return check_this_host(session, as_json)
-    file = Path(targets[0]) if targets[0].endswith(PACKAGE_SUFFIXES) or Path(targets[0]).is_file() else None
+    begins_with_package = targets[0].endswith(PACKAGE_SUFFIXES) or Path(targets[0]).is_file()
+    file = Path(targets[0]) if begins_with_package else None
     hosts = targets if file is None else targets[1:]
     _refuse_ports(hosts)
     if any(host.endswith(PACKAGE_SUFFIXES) for host in hosts):  # a wildcard matched all packages of a release
@@ -145,7 +146,8 @@ def upgrade(session: Session, targets: tuple[str, ...], check: bool, force: bool
         # A plain ``Shell`` is this host, which is upgraded first if there is a package file.
         shells = [*([Shell()] if file is not None else []), *remote]
         findings = check_hosts(shells, package, MAX_CONCURRENT)
-        results, has_findings = _Results(list(findings), as_json, findings), any(findings.values())
+        results = _Results(list(findings), as_json, findings)
+        has_findings = any(findings.values())  # a host or a client would lose access
         if check:
             results.checked()
             if not as_json:
@@ -265,7 +267,8 @@ class _Results:
     def checked(self) -> None:
         """Finish with only the results of the upgrade checks, if no host is going to be changed."""
         for host, found in (self._findings or {}).items():
-            self._results[host] = not found, "would change who has access" if found else "passed the checks"
+            text = "would change who has access" if found else "passed the checks"
+            self._results[host] = (not found, text)
         self.finish()
 
     def finish(self) -> None:

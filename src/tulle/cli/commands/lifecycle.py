@@ -79,7 +79,8 @@ def leave(session: Session, force: bool, yes: bool, as_json: bool) -> None:
     """
     service.adopt_settings(session)
     if session.personality is TULLE:  # `weave reset` never asks
-        _note_all(lost_data := data_that_would_leave(session.client))
+        lost_data = data_that_would_leave(session.client)
+        _note_all(lost_data)
         if not yes and _is_interactive():
             _confirm_losses(session, loses_data=bool(lost_data))
     password_file = os.path.join(session.state_dir, "password")
@@ -96,7 +97,7 @@ def leave(session: Session, force: bool, yes: bool, as_json: bool) -> None:
             systemctl.set_enabled(False)
         try:
             modified = _leave(session, force)
-        except Refused:
+        except Refused:  # the host stays in the cluster
             if disables_service:
                 systemctl.set_enabled(True)
             raise
@@ -166,7 +167,8 @@ def _leave(session: Session, force: bool) -> bool:
     # Print before waiting: if this command runs in tulle's own container, it exits with the daemon.
     _note_all([*instructions(cut_off.read()), *response.text.splitlines(), *losses])
     wait_until_exited(client, pid)
-    if pid and os.path.exists(f"{session.state_dir}/tulle.db") and session.service_flags is not None:
+    is_service = session.service_flags is not None
+    if pid and os.path.exists(f"{session.state_dir}/tulle.db") and is_service:
         raise UserError(
             f"the daemon has exited, but its state is still in {session.state_dir}; repeat this command"
         )

@@ -61,7 +61,8 @@ def dns_add(session: Session, hostname: str | None, words: tuple[str, ...], as_j
     before = _own_records(session) if as_json else set()
     session.client.post("dns", "add", body=body)
     if as_json:
-        say_result(not _own_records(session) <= before)
+        added = _own_records(session) - before
+        say_result(bool(added))
 
 
 def _own_records(session: Session) -> set[tuple[str, str, str]]:

@@ -150,11 +150,8 @@ def claim(
     Without either, confirm that a project with a generic name is the same project as on the other hosts.
     """
     body = {"project": project, "services": services, "ports": ports}
-    if (
-        services
-        and not yes
-        and all(stream is not None and stream.isatty() for stream in (sys.stdin, sys.stderr))
-    ):
+    on_terminal = (stream is not None and stream.isatty() for stream in (sys.stdin, sys.stderr))
+    if services and not yes and all(on_terminal):
         _confirm_empty_start(session.client.post("claims", body=body | {"preview": True}))
     result = session.client.post("claims", body=body)
     if as_json:

@@ -18,6 +18,7 @@ from tulle.host.system.system_calls import call_libc
 
 BLOCK = 1 << 20
 SYNC_INTERVAL = 1.0
+"""Seconds between two syncs of the target's disk during a copy."""
 _ZEROS = bytes(BLOCK)
 _HOST_SPECIFIC = "security.selinux"
 """This attribute is not copied, because the target's SELinux policy and Docker label the files there."""
@@ -71,6 +72,7 @@ def digest(root: str) -> str:
         if stat.S_ISLNK(status.st_mode):
             facts.append(os.readlink(full))
         elif stat.S_ISREG(status.st_mode):
+            # Hard links are described by the first path of their file, whose content is read only once.
             first = (
                 first_names.setdefault((status.st_dev, status.st_ino), path) if status.st_nlink > 1 else path
             )

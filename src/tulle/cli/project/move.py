@@ -67,9 +67,8 @@ def move(
     here, ssh = Side(local), shlex.join(("ssh", ssh_target))
     copy_image = f"{ssh} docker save {{}} | docker load" if pull else f"docker save {{}} | {ssh} docker load"
     with Connection.to(ssh_target) as connection, connection.helper() as there, text_output(as_json):
-        steps = Move(
-            *((there, here) if pull else (here, there)), project, service, inform, leave_container_files
-        )
+        from_side, to_side = (there, here) if pull else (here, there)
+        steps = Move(from_side, to_side, project, service, show=inform, leaves_files=leave_container_files)
         source, target = steps.source.name, steps.target.name
         if steps.is_done:
             inform(f"{service} of {project} is on {target} already")
@@ -84,7 +83,7 @@ def move(
             except Undecided:
                 raise
             except (UserError, KeyboardInterrupt) as error:
-                state = _recover(steps, local, connection if pull else None)
+                state = _recover(steps, local, to_source=connection if pull else None)
                 raise UserError(f"{str(error) or 'interrupted'}. {state}") from None
             inform(f"moved {', '.join(steps.services)} of {project} to {target}")
             for command in steps.source.call(MoveHost.deletions):
@@ -122,7 +121,10 @@ def _may_leave(steps: Move) -> bool:
 
 
 def _recover(steps: Move, local: MoveHost, to_source: Connection | None) -> str:
-    """Start the source's containers again if it certainly owns the data. Returns what the user must know."""
+    """Start the source's containers again if it certainly owns the data. Returns what the user must know.
+
+    ``to_source``: the connection to the source; None if the source is this host.
+    """
     source = steps.source.name
     if steps.has_moved:
         return "Both hosts have the data; run the same command again to finish the move"

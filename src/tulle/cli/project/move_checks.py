@@ -1,6 +1,7 @@
 """Finds what ``project move`` would copy, and refuses a move that would leave data behind or fail halfway.
 
-Each refusal is a UserError that says what to do.
+An *item* is a named volume or a project directory that is copied. The ``members`` are the containers that
+move. Each refusal is a UserError that says what to do.
 """
 
 import os
@@ -82,9 +83,8 @@ def survey_source(project: str, members: Sequence[Member]) -> Source:
     volumes = sorted({item.volume for item in found if item and item.volume})
     directories = {PurePath(item.directory) for item in found if item and item.directory}
     items = [_volume_item(volume) for volume in docker.inspect("volume", volumes, docker.DockerVolume)]
-    items += [
-        Item(directory=str(each)) for each in sorted(directories) if directories.isdisjoint(each.parents)
-    ]
+    outermost = [each for each in sorted(directories) if directories.isdisjoint(each.parents)]
+    items += [Item(directory=str(each)) for each in outermost]
     paths = paths_of(items, location)
     for user in users_of(paths):
         if user.label(PROJECT) != project:
@@ -98,6 +98,7 @@ def survey_source(project: str, members: Sequence[Member]) -> Source:
             )
     services = {each.service: _existing(containers[each.id], location) for each in members}
     read = [mount for each in members for mount in each.mounts if mount.is_read_only]
+    # The named volumes that are only read. They are not copied, so the target must have filled its own.
     inputs = {
         each.volume.key for each in read if each.volume.storage is Storage.NAMED and has_files(each.source)
     }
@@ -154,6 +155,7 @@ def _volume_item(volume: docker.DockerVolume) -> Item:
 
 
 def _existing(container: Container, location: Location) -> Service:
+    """A service as its container on the source has it, for the comparison with the target's definition."""
     mounts = [
         MountSpec(
             target=mount.destination,
@@ -210,9 +212,9 @@ def survey_target(source: Source, directory: str) -> Target:
             if not docker.inspect("network", [network], object):
                 raise UserError(f"{spec.name} needs the external network {network}; create it first")
         for mount in spec.mounts:
-            if any(item.volume == mount.volume != "" for item in source.items) and (
-                mount.options or mount.driver not in ("", "local")
-            ):
+            is_copied = mount.volume != "" and any(item.volume == mount.volume for item in source.items)
+            is_plain_volume = not mount.options and mount.driver in ("", "local")
+            if is_copied and not is_plain_volume:
                 raise UserError(
                     f"the volume {mount.volume} has a driver or options, unlike on the source; remove them"
                 )
@@ -236,7 +238,7 @@ def check_destinations(source: Source, location: Location, paths: Sequence[str])
         raise UserError(f"{running[0].shown} uses the data that would be replaced; stop that container")
     if foreign := [user for user in users_of(paths) if user.label(PROJECT) != location.project]:
         raise UserError(f"{foreign[0].shown} mounts the data that would be replaced; remove that container")
-    needed, places = Counter[int](), dict[int, Path]()
+    needed, places = Counter[int](), dict[int, Path]()  # by file system: the bytes, and an existing directory
     for item, path in zip(source.items, paths, strict=True):
         is_redirected = os.path.islink(path) or os.path.ismount(path)
         if is_redirected or (os.path.exists(path) and not os.path.isdir(path)):
@@ -244,7 +246,8 @@ def check_destinations(source: Source, location: Location, paths: Sequence[str])
                 f"{path} is a link, a mount point or a file; make it a plain directory, or remove it"
             )
         place = next(parent for parent in Path(path).parents if path_exists(parent))
-        places[device := place.stat().st_dev] = place
+        device = place.stat().st_dev
+        places[device] = place
         needed[device] += item.size
     for device, place in places.items():
         if (free := shutil.disk_usage(place).free) < needed[device] + SPARE_BYTES:
@@ -264,7 +267,8 @@ def compare(source: Source, target: Target, host: str, copy_image: str) -> None:
         theirs = target.services[name]
         if theirs.label is not None and not is_listed(host, theirs.label):
             raise UserError(f"the label {HOSTS} of {name} does not list {host}; change it on all hosts")
-        if theirs.image.id != service.image.id and (theirs.image.content or None) != service.image.content:
+        has_same_content = bool(theirs.image.content) and theirs.image.content == service.image.content
+        if theirs.image.id != service.image.id and not has_same_content:
             state = "is another image" if theirs.image.id else "is missing"
             command = copy_image.format(shlex.quote(service.image.name))
             raise UserError(
@@ -291,6 +295,7 @@ def uncopied_paths(source: Source, services: dict[str, Service], *, read_only: b
 
 
 def _has(item: Item, mount: MountSpec) -> bool:
+    """Whether the item contains the mount's data."""
     if item.volume:
         return mount.volume == item.volume
     return bool(mount.source) and PurePath(mount.source).is_relative_to(item.directory)

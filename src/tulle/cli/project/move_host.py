@@ -57,9 +57,8 @@ class MoveHost:
         group = self.group()
         self._moves.mkdir(mode=0o700, exist_ok=True)
         try:
-            fcntl.flock(
-                os.open(self._moves / f"{project}.lock", os.O_CREAT, 0o600), fcntl.LOCK_EX | fcntl.LOCK_NB
-            )
+            lock = os.open(self._moves / f"{project}.lock", os.O_CREAT, 0o600)  # stays open until the exit
+            fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
             raise UserError(f"another move of {project} is in progress; wait until it has finished") from None
         return group
@@ -205,7 +204,7 @@ class MoveHost:
         with ThreadPoolExecutor() as pool:
             synced = pool.map(file_tree.sync, self._staged)
             digests = list(map(file_tree.digest, self._staged))
-            list(synced)
+            list(synced)  # raises the error of a failed sync
         return digests
 
     def install(self) -> list[str]:
@@ -231,6 +230,7 @@ class MoveHost:
         return msgspec.json.decode(file.read_bytes(), type=Journal) if path_exists(file) else None
 
     def write_journal(self, journal: Journal | None) -> None:
+        """Durably store the journal, from which an interrupted move continues. None deletes it."""
         file = self._journal_file()
         if journal is None:
             file.unlink(missing_ok=True)
@@ -266,7 +266,8 @@ def _set_aside(item: Item, path: str) -> str:
     together with the volume.
     """
     suffix = f".old-{time.strftime('%Y%m%d-%H%M%S')}-{secrets.token_hex(2)}"
-    volume, aside = item.volume and item.volume + suffix, path + suffix
+    volume = item.volume + suffix if item.volume else ""
+    aside = path + suffix
     if volume:
         docker.run("docker", "volume", "create", "--", volume)
         aside = docker.inspect("volume", [volume], docker.DockerVolume)[0].mountpoint

@@ -26,6 +26,7 @@ from tulle.errors import UserError
 from tulle.text import some_of
 
 MAX_COPIES = 3
+"""The limit for the attempts to copy data that is used again during each attempt."""
 GOSSIP_TIMEOUT = 60.0
 """Seconds to wait until one host knows of the other's claim."""
 PROGRESS_INTERVAL = 2.0
@@ -44,8 +45,11 @@ def container_files_refusal(files: dict[str, list[str]]) -> UserError:
 
 
 class Move:
-    """One move of a service and its group. The constructor and ``check`` only examine the hosts; ``run``
-    moves.
+    """One move of a service and its *group*: the services that share its data or namespaces.
+
+    The constructor and ``check`` only examine the hosts; ``run`` moves. ``ours`` is always the source's view,
+    and ``theirs`` the target's. ``check`` sets ``leaving``, the source's items and services, and
+    ``inactive``, the services that get a container on the target but do not start.
 
     ``show`` prints a line about the progress. ``leaves_files``: the services may move even if that leaves
     files behind that are only in their containers.
@@ -73,12 +77,14 @@ class Move:
                 f"{target.name} is an ephemeral host, and cannot own data; choose a permanent host"
             )
         self.services = sorted({member.service for member in ours.members})
-        self._claimed = [name for name in self.services if name in ours.owners]
-        self.is_done = not ours.members and (
-            ours.owners[service] == theirs.peer and bool(theirs.members)
-            if service in ours.owners
-            else bool(target.call(MoveHost.running))
-        )
+        self._claimed = [name for name in self.services if name in ours.owners]  # the services with data
+        if ours.members:  # the source still has containers to move
+            is_done = False
+        elif service in ours.owners:
+            is_done = ours.owners[service] == theirs.peer and bool(theirs.members)
+        else:  # without data, no claim shows where the service belongs
+            is_done = bool(target.call(MoveHost.running))
+        self.is_done = is_done
         """Whether an earlier command has finished the move."""
         if not ours.members and not self.is_done:
             raise UserError(
@@ -162,7 +168,8 @@ class Move:
     def run(self) -> None:
         copies = 0
         while not (self.has_moved and self._is_settled()):
-            if (copies := copies + 1) > MAX_COPIES:
+            copies += 1
+            if copies > MAX_COPIES:
                 users = ", ".join(self.source.call(MoveHost.users)) or "a process"
                 raise UserError(f"{users} keeps using the data on {self.source.name}; stop that first")
             if copies > 1:
@@ -185,7 +192,8 @@ class Move:
         self._show(f"stopping {', '.join(self.services)} on {source.name}")
         self.stopped = sorted({*self.stopped, *source.call(MoveHost.running)})
         source.call(MoveHost.stop)
-        if not (stamp := source.call(MoveHost.stamp)):
+        stamp = source.call(MoveHost.stamp)
+        if not stamp:  # the data is still in use
             return None
         source.call(MoveHost.check_stopped)
         if files := self._new_container_files():
@@ -248,9 +256,8 @@ class Move:
                 )
             self._claim(source, target)
             self.has_moved = False
-        source.call(
-            MoveHost.write_journal, Journal(journal.source, journal.target, True) if self.has_moved else None
-        )
+        settled = Journal(journal.source, journal.target, is_settled=True)
+        source.call(MoveHost.write_journal, settled if self.has_moved else None)  # None deletes the journal
         return self.has_moved
 
     def _claim(self, owner: Side, other: Side) -> None:

@@ -23,7 +23,7 @@ from tulle.cli.project.move_host import MoveHost
 from tulle.deploy.ssh import MARK, Caller, SshShell
 from tulle.errors import UserError
 
-_HEADER = struct.Struct("!cI")
+_HEADER = struct.Struct("!cI")  # a frame's kind, and the length of its body
 _CALL, _RESULT, _ERROR, _DATA = b"c", b"r", b"e", b"d"
 _GREETING = f"{MARK} {__version__}\n".encode()
 
@@ -71,7 +71,7 @@ class RemoteSide(Side):
 
     def __init__(self, name: str, incoming: IO[bytes], outgoing: IO[bytes]) -> None:
         self.name, self._incoming, self._outgoing = name, incoming, outgoing
-        self._is_busy = False
+        self._is_busy = False  # a call has no answer yet; after an interruption, the streams are out of step
 
     def call[**Arguments, Result](
         self,
@@ -224,17 +224,20 @@ def serve(host: MoveHost, incoming: IO[bytes], outgoing: IO[bytes]) -> None:
 def _carry_out(
     host: MoveHost, name: str, arguments: list[Any], incoming: IO[bytes], outgoing: IO[bytes]
 ) -> object:
+    """Run one call in the helper, and return its result."""
     if name == "send":
         for block in host.send(*arguments):
             _write(outgoing, _DATA, block)
         return None
     if name == "receive":
-        archive = (body for _, body in iter(lambda: _read(incoming), (_RESULT, b"")))
+        frames = iter(lambda: _read(incoming), (_RESULT, b""))  # until the result that ends the archive
+        archive = (body for _, body in frames)
         try:
             host.receive(arguments[0], archive)
         finally:
-            for _ in archive:  # the rest, after an error
+            for _ in archive:  # after an error, skip the rest, so that the next frame is a call
                 pass
         return None
     method = getattr(host, name)
-    return method(*map(msgspec.convert, arguments, get_type_hints(method).values(), strict=False))
+    types = get_type_hints(method).values()  # those of the parameters, and then that of the result
+    return method(*map(msgspec.convert, arguments, types, strict=False))

@@ -102,6 +102,7 @@ def _split(word: str) -> list[tuple[str, ...]]:
 
 
 def _words(option: tuple[str, ...]) -> tuple[str, ...]:
+    """An option as Compose's arguments. A switch takes its value only after "=", as in "--build=false"."""
     return option if option[0] in _WITH_VALUE else ("=".join(option),)
 
 
@@ -137,7 +138,8 @@ def up(session: Session, dry_run: bool, as_json: bool, words: tuple[str, ...]) -
     command = arguments.up(here) if here else []
     with text_output(as_json):
         _show(plan, unscaled, command, dry_run)
-    status, removed = 0, [replica.name for replica in plan.remove]
+    status = 0
+    removed = [replica.name for replica in plan.remove]  # a dry run reports what it would remove
     if not dry_run:
         if command:
             status = subprocess.run(command, stdout=sys.stderr if as_json else None, check=False).returncode
@@ -145,15 +147,17 @@ def up(session: Session, dry_run: bool, as_json: bool, words: tuple[str, ...]) -
     if as_json:
         services = msgspec.to_builtins(plan.services)
         say_json({"project": project.name, "services": services, "command": command, "removed": removed})
-    return status if status >= 0 else 128 - status
+    return status if status >= 0 else 128 - status  # -N means signal N, which shells report as 128 + N
 
 
 def _read_project(arguments: Arguments) -> tuple[docker.Project, list[str]] | None:
     """The project, and the services that `up` would start. None if Compose has failed, and has said why."""
     config = [*arguments.compose(), "config", "--format", "json"]
     projects = []
-    # The specified services may enable profiles, and the others may share volumes with them.
-    for named in ([], arguments.services) if arguments.services else ([],):
+    # Read the whole project, and then the specified services, if any. These may enable profiles, and the
+    # other services may share volumes with them.
+    selections = [[], arguments.services] if arguments.services else [[]]
+    for named in selections:
         done = docker.run(*config, *named, check=False)
         if done.returncode:
             note(done.stderr.rstrip())

@@ -55,9 +55,11 @@ class BackendFlows:
         await self._delete_failed(directory, ports)
 
     async def _delete_exited(self, directory: Directory, in_kernel: Iterable[frozenset[Backend]]) -> None:
-        reused = self._reused.copy()
+        reused = self._reused.copy()  # more addresses may be marked during the deletion
         exited = self._served.difference(directory.named_addresses()) | reused
-        if exited:  # a backend that exited during this update still gets clients, until the next one
+        if exited:
+            # A backend that exited during this update is still in nftables, and gets new entries. So its
+            # entries are left for the next update.
             exited -= {int(backend.address) for backends in in_kernel for backend in backends}
         if exited:
             await asyncio.to_thread(
@@ -77,7 +79,8 @@ class BackendFlows:
             addresses = _in_both_families(failed)
 
             def is_stuck(flow: ConntrackEntry) -> bool:
-                return flow.mark & marks.MASK == marks.PUBLISHED and flow.translated.address in addresses
+                is_published = (flow.mark & marks.MASK) == marks.PUBLISHED
+                return is_published and flow.translated.address in addresses
 
             await asyncio.to_thread(forget_unanswered, is_stuck)
             if any(port.protocol == "udp" for port in ports):

@@ -32,8 +32,11 @@ CHECK_INTERVAL = 2.0
 
 
 class PublishedPortsController:
-    """``status`` has each port's state after the last update, and ``restrictions`` the rules of the host's
-    own firewall that limit the clients of these ports."""
+    """Keeps the kernel's published ports equal to the plans.
+
+    ``status`` has each port's state after the last update, and ``restrictions`` the rules of the host's own
+    firewall that limit the clients of these ports.
+    """
 
     def __init__(
         self, node: Node, planner: PortPlanner, published: PublishedPortsTable, backends: LocalBackends
@@ -99,10 +102,10 @@ class PublishedPortsController:
 
     async def update(self) -> None:
         """Plan all published ports, and write them to the kernel. Raises OSError and UserError."""
-        found = self._planner.services()
-        await self._local_backends.prepare(found)
-        taken = await asyncio.to_thread(self._listeners.taken, found) if found else {}  # by processes
-        self.restrictions = await self._published.find_restrictions(found) if found else ()
+        services = self._planner.services()
+        await self._local_backends.prepare(services)
+        taken = await asyncio.to_thread(self._listeners.taken, services) if services else {}  # by processes
+        self.restrictions = await self._published.find_restrictions(services) if services else ()
         await self._publish(self._planner.plans(taken, self._is_starting()))
 
     async def _publish(self, plans: Mapping[Port, Plan]) -> None:

@@ -56,9 +56,8 @@ class PublishLabels:
             return record
         if len(endpoints) > 1:
             self._chosen[container.id] = chosen
-        requests = (
-            self._queued(container, request, backend.moves_from or chosen) for request in backend.requests
-        )
+        queued_at = backend.moves_from or chosen  # a request that changes its network keeps its old place
+        requests = (self._queued(container, request, queued_at) for request in backend.requests)
         ports = tuple(
             BackendPort(port=str(request.port), target=request.target, place=request.place)
             for request in requests
@@ -72,13 +71,12 @@ class PublishLabels:
 
     def misplaced(self) -> list[str]:
         """The IDs of containers that chose another network than their replicas, as in a concurrent start."""
-        return [
-            container.id
-            for container in filter(None, map(self._inventory.get, self._chosen))
-            if container.runs
-            and self._with_replicas(container, self._inventory.endpoints_of(container)).endpoint
-            not in (None, self._chosen[container.id])
-        ]
+        containers = filter(None, map(self._inventory.get, self._chosen))
+        return [container.id for container in containers if container.runs and self._is_misplaced(container)]
+
+    def _is_misplaced(self, container: ContainerInfo) -> bool:
+        best = self._with_replicas(container, self._inventory.endpoints_of(container)).endpoint
+        return best not in (None, self._chosen[container.id])
 
     def _from_label(self, container: ContainerInfo, endpoints: Sequence[Endpoint]) -> DesiredBackend:
         return desired_backend(container, endpoints, self._open_ports)
@@ -109,7 +107,7 @@ class PublishLabels:
         for endpoint in endpoints:
             its_request = self._queued(container, request, endpoint)
             can_serve = not endpoint.network.internal and self._containers.name_holder(endpoint)
-            if can_serve and self._addresses_with(its_request):
+            if can_serve and self._addresses_with(its_request):  # the service is in the queue already
                 rank = its_request.place, _is_outside_project(container, endpoint), its_request.name
                 ranks.setdefault(rank, endpoint)
         return ranks[min(ranks)] if ranks else None

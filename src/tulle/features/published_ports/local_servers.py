@@ -29,10 +29,10 @@ class HostListeners:
         """
         inodes: dict[Port, int] = {}
         for protocol in {port.protocol for port in ports}:
-            these = [port for port in ports if port.protocol == protocol]
-            sockets = taken_ports(protocol == "udp")
-            numbers = sockets.keys() & {port.number for port in these}
-            for port in (port for port in these if port.size > 1):
+            of_protocol = [port for port in ports if port.protocol == protocol]
+            sockets = taken_ports(protocol == "udp")  # the inode of the socket on each port number
+            numbers = sockets.keys() & {port.number for port in of_protocol}
+            for port in (port for port in of_protocol if port.size > 1):  # the further numbers of ranges
                 numbers.update(filter(port.numbers.__contains__, sockets))
             inodes |= {Port(protocol, number): sockets[number] for number in numbers}
         if self._socket_owners.keys() != set(inodes.values()):  # searching /proc is slow
@@ -84,7 +84,8 @@ class LocalBackends:
             await self._veths.send_inside(servers[index, server], *rules)
         # The oldest rule for a UDP port wins, so remove the rules of the container's other interfaces.
         # A container that is no backend any more keeps its rules, for the flows that are draining.
-        changed = {server for _, server in servers.keys() ^ self._prepared if server.protocol == "udp"}
+        added_or_removed = servers.keys() ^ self._prepared
+        changed = {server for _, server in added_or_removed if server.protocol == "udp"}
         for server in changed & {server for _, server in servers}:
             for other in self._veths.endpoints:
                 if other.container.reference == server.reference and (other.index, server) not in servers:

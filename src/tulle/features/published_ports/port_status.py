@@ -126,4 +126,5 @@ def status_of(
     versions = tuple(version for version in port.ip_versions if reachable_over(version, service.targets))
     if not versions:
         return PortStatus(port, service, Obstacle(Cause.NO_IPV6))
-    return PortStatus(port, service, None, tuple(parts), harmful[-1] if harmful else None, versions)
+    reason_for_gaps = harmful[-1] if harmful else None
+    return PortStatus(port, service, parts=tuple(parts), gaps=reason_for_gaps, ip_versions=versions)

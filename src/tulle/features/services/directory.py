@@ -75,7 +75,7 @@ class Directory:
                 runs=container.runs,
                 is_ready=container.runs and container.ready and not self._is_second_copy(container),
                 has_failed=container.has_failed,
-                has_data=container.data != () or container.is_data_store,
+                has_data=container.data != () or container.is_data_store,  # None, for unknown, counts too
             )
             for container in self.containers(project)
             if container.has_run
@@ -99,12 +99,15 @@ class Directory:
         gossiped = recorded(records)
         claims = self._channel.claims(ClaimKind.DATA, project or None)
         # A project with the same name that uses only bridges on some host is another project.
+        # So ``known`` has the pairs of host and project that count, and responses are limited to them.
         known = {(replica.host, replica.project) for replica in gossiped}
         known |= {(claim.host, claim.project) for claim in claims}
-        known |= {(self.me, name) for name in {project, *(name for _, name in known)}}
+        projects = {project, *(name for _, name in known)}
+        known |= {(self.me, name) for name in projects}
         asked = {host for host, _ in known if self._node.hosts.is_connected(host)}
         responses = await self._rpc.call_each(asked, SUBJECT, project)
-        found = [replica for replica in gossiped if not isinstance(responses.get(replica.host), list)]
+        responded = {host for host, response in responses.items() if isinstance(response, list)}
+        found = [replica for replica in gossiped if replica.host not in responded]
         for host, response in responses.items():
             if isinstance(response, list):
                 found += [

@@ -85,6 +85,7 @@ class ServiceStatus:
         directory = self._directory
         failed = {host.id for host in directory.hosts() if host.has_failed}
         local = directory.local()
+        # The projects to check have a failed container here, data here, or a container on a failed host.
         projects = {replica.project for replica in local if replica.has_failed}
         projects |= {
             claim.project for claim in self._channel.claims(ClaimKind.DATA) if claim.host == self._me
@@ -94,9 +95,8 @@ class ServiceStatus:
             others = [each for each in recorded(self._channel.of_project(project)) if each.host != self._me]
             replicas = [*others, *(replica for replica in local if replica.project == project)]
             if running := {each.service for each in replicas if each.runs and each.host not in failed}:
-                yield from self._of_project(
-                    project, [each for each in replicas if each.service not in running], running
-                )
+                down = [each for each in replicas if each.service not in running]
+                yield from self._of_project(project, down, running)
 
     def _of_project(self, project: str, down: list[Replica], running: set[str]) -> Iterator[Problem]:
         """``running``: the services that run on a reachable host. ``down``: the replicas of all others."""
@@ -120,7 +120,9 @@ class ServiceStatus:
                 )
         claims = self._directory.data_claims(project)
         owned = {claim.service for claim in claims if claim.host == self._me and not claim.is_job}
-        if missing := owned - running - {replica.service for replica in down if replica.host == self._me}:
+        stopped_here = {replica.service for replica in down if replica.host == self._me}
+        if missing := owned - running - stopped_here:
+            # A container that was created but has never run is not a replica, but is not missing either.
             missing -= {container.labels.service for container in self._directory.containers(project)}
             for service in sorted(missing):
                 remedy = (
