@@ -84,9 +84,8 @@ class ReachableContainers:
         self._routes = routes
         self._outdated_isolated.update(self._isolated)
         self._bitmaps = {first: used for first, used in self._bitmaps.items() if used}
-        self._outdated_blocks.update(
-            self._bitmaps, (address - address % _BLOCK for address in self._table.addresses)
-        )
+        blocks_in_table = (address - (address % _BLOCK) for address in self._table.addresses)
+        self._outdated_blocks.update(self._bitmaps, blocks_in_table)
         self.check.request()
 
     async def _update(self) -> None:
@@ -96,7 +95,8 @@ class ReachableContainers:
         outdated, self._outdated_isolated = self._outdated_isolated, set()
         in_blocks = chain.from_iterable(range(first, first + _BLOCK) for first in blocks)
         in_use = {first + bit for first in blocks for bit in bits(self._bitmaps.get(first, 0))}
-        compared = self._table.addresses.intersection(in_blocks) | in_use | outdated
+        in_table = self._table.addresses.intersection(in_blocks)
+        compared = in_table | in_use | outdated  # all addresses that may have to be added or removed
         wanted = set(self._reachable(compared, self._hidden))
         unwanted = compared - wanted
         await self._table.change(wanted, unwanted)
@@ -108,8 +108,10 @@ class ReachableContainers:
         ``outdated``: the isolated addresses that have changed. ``unwanted``: the addresses that were removed.
         """
         routed = self._table.addresses.intersection(self._isolated)
-        other_routes_stay = bool(routed - outdated) and unwanted <= outdated
-        if outdated and other_routes_stay:
+        # Single routes are changed only if some routes stay, and only outdated addresses were removed.
+        some_routes_stay = bool(routed - outdated)
+        only_outdated_were_removed = unwanted <= outdated
+        if outdated and some_routes_stay and only_outdated_were_removed:
             await self._table.change_routes(outdated & routed, outdated - routed)  # add, remove
         elif outdated or unwanted:
             await self._table.route(routed)  # replaces all

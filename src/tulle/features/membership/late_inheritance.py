@@ -56,9 +56,10 @@ class LateInheritance:
         if self._missing is None:
             return None
         announced = await self._ask_neighbours()
-        if announced is None or self._core.pending_restart is not None:  # the next run checks again
+        core = self._core
+        if announced is None or core.pending_restart is not None:  # after a restart, the daemon asks again
             return INTERVAL
-        core, self._missing, self.problem = self._core, None, None
+        self._missing, self.problem = None, None
         record = final_record(core.options, core.records, announced)
         if has_same_values(record, core.records):
             core.runner.node.keep(Save(*record))
@@ -86,7 +87,8 @@ class LateInheritance:
                 continue
             if announced.get(KNOWS_LIMITS) == "true":
                 return announced
-            is_new_cluster &= announced.get(KNOWS_LIMITS) == "false"
+            is_waiting_too = announced.get(KNOWS_LIMITS) == "false"  # the key may also be missing
+            is_new_cluster = is_new_cluster and is_waiting_too
             to_ask[link.peer] = announced
         self.problem = problem
         # A handshake has the state at the time of connecting, so ask what these neighbours know by now.
@@ -105,6 +107,7 @@ class LateInheritance:
         """Whether this host and some of its neighbours have created the IPAM ring among themselves."""
         node = self._core.runner.node
         seeds = set(node.ipam.ring.seeds if node.ipam is not None else ())
+        # The seeds are the hosts that created the ring: this host must be one, and all others neighbours.
         return len(seeds) > 1 and seeds.difference(node.mesh.neighbours) == {node.hosts.me}
 
     def _reaches_all_peers(self) -> bool:

@@ -42,7 +42,9 @@ UNREACHABLE_DELAY = 5.0
 """Seconds for which a host must be unreachable before this host checks whether it has encrypted the cluster.
 """
 
-_MAX_CONCURRENT, _HANDSHAKE_TIMEOUT = 4, 5.0
+_MAX_CONCURRENT = 4
+"""Encrypted handshakes in one check."""
+_HANDSHAKE_TIMEOUT = 5.0
 
 
 class PeerKeys:
@@ -91,16 +93,18 @@ class PeerKeys:
             self._forget_removed(reachable)
             await self._request_missing_keys(reachable)
             # Trust only the hosts that have responded: `cluster encrypt --without` leaves some hosts out.
-            if trusted := await self._encrypted_meanwhile(reachable):
-                changes = follow(self._me, {peer: self.keys[peer] for peer in trusted}, self._rng, now())
-                subnets, *others = set(trusted.values())
-                return changes, "" if others else subnets  # if the members disagree, encrypt everything
+            if subnets_by_member := await self._encrypted_meanwhile(reachable):
+                member_keys = {peer: self.keys[peer] for peer in subnets_by_member}
+                changes = follow(self._me, member_keys, self._rng, now())
+                subnets, *differing = set(subnets_by_member.values())
+                return changes, ("" if differing else subnets)  # if the members disagree, encrypt everything
 
     def _forget_removed(self, reachable: Set[PeerName]) -> None:
         """Forget hosts that have left, and those whose IPAM ranges a user has given to other hosts."""
         ipam = self._runner.node.ipam
         owners = ipam.ring.owners if ipam is not None else frozenset()
-        removed, self._owners = self._owners - owners - reachable, owners
+        removed = self._owners - owners - reachable
+        self._owners = owners
         for peer in (removed | self._runner.node.departed) & self.keys.keys():
             del self.keys[peer], self._addresses[peer]
             self._runner.save_soon([Save(KEYS, format_name(peer), None)])

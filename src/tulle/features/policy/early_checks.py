@@ -101,13 +101,16 @@ class EarlyChecks:
             attached = hook_order.tcx_programs(*hook)
             own_checks = [program for program in attached if name_of(program) == EARLY_CHECKS[hook.direction]]
             others = [name_of(program) for program in attached if program not in own_checks]
-            if veth_programs.NAMES[hook.direction] in others:  # tulle's main program is in TCX here
-                is_needed = others[0] != veth_programs.NAMES[hook.direction]
-            else:
+            # The checks are needed if another tool's program runs before tulle's main program.
+            main_program = veth_programs.NAMES[hook.direction]
+            if main_program in others:  # it is attached with TCX here
+                is_needed = others[0] != main_program
+            else:  # it is a tc filter, which runs after all TCX programs
                 is_needed = bool(others) or hook in self._behind_filter
             is_first = attached[:1] == [current[hook.direction]]
             attach = is_needed and not is_first
-            detach = own_checks[1:] if is_needed and is_first else own_checks
+            keeps_first = is_needed and is_first
+            detach = own_checks[1:] if keeps_first else own_checks
             if attach or detach:
                 changes[hook] = _Change(attach, detach)
         return changes

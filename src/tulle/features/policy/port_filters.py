@@ -16,6 +16,7 @@ may connect its bridge after tulle's network. That bridge accepts nothing until 
 import time
 from collections.abc import Callable
 from functools import partial
+from ipaddress import IPv4Address
 from typing import NamedTuple
 
 from tulle.core.containers import Containers
@@ -77,10 +78,11 @@ class PortFilters:
         self._joined: dict[str, _Hold | None] = {}
         """The host-side veths that Docker has connected under this daemon, each with its hold, if any."""
         self._written: dict[str, _Table] = {}
-        """The last table written to each network namespace. Any other may have a previous daemon's table."""
+        """The last table written to each network namespace. A namespace that is missing here may still have a
+        previous daemon's table."""
         self._on_networks: dict[str, tuple[Container, frozenset[str]]] = {}
         """By network namespace: the containers with a filter, and the IDs of their other networks."""
-        self._since: dict[str, float] = {}  # when each of these namespaces was first seen
+        self._since: dict[str, float] = {}  # by namespace: when a privileged container got its filter
 
     async def stop(self) -> None:
         await self._rechecks.stop()
@@ -95,9 +97,11 @@ class PortFilters:
         if endpoint is None:
             return
         if self._enforcer.starting.may_have_rules_and_other_networks():
-            self._joined[veth] = _Hold(None)
+            self._joined[veth] = _Hold(ports=None)
+        elif ports and self._enforcer.starting.may_have_rules():
+            self._joined[veth] = _Hold(ports)
         else:
-            self._joined[veth] = _Hold(ports) if ports and self._enforcer.starting.may_have_rules() else None
+            self._joined[veth] = None
         if self._joined[veth] and endpoint.container.namespace:
             await self._write(endpoint.container)
 
@@ -108,8 +112,10 @@ class PortFilters:
         restores the previous filter. Raises UserError.
         """
         namespace = endpoint.container.namespace
-        if not namespace or not (self._access_at(endpoint, planned) or self._written.get(namespace)):
+        if not namespace:
             return
+        if not self._access_at(endpoint, planned) and not self._written.get(namespace):
+            return  # it needs no table, and has none to remove
         try:
             await self._write(endpoint.container, planned=planned)
         except OSError as error:
@@ -126,7 +132,8 @@ class PortFilters:
     def refresh(self, endpoint: Endpoint) -> None:
         """Check a container's table soon, because its rules, its ports or its networks may have changed."""
         container = self._inventory.of(endpoint)
-        needs_check = self._joined.get(endpoint.veth) or (
+        is_held = self._joined.get(endpoint.veth) is not None
+        needs_check = is_held or (
             container is not None
             and (container.has_port_bindings or container.public_ports or self._has_rules(endpoint))
         )
@@ -198,10 +205,14 @@ class PortFilters:
 
     def _admits_on_tulle(self, server: ContainerInfo, client: ContainerInfo, rule: Rule) -> bool:
         """Whether a rule admits a client on a tulle network that it shares with the server."""
+
+        def admits(own: Endpoint, address: IPv4Address) -> bool:
+            if (subnet := rule.subnet) is not None:
+                return address in subnet
+            return int(address) in self._enforcer.addresses(own, rule.who)
+
         return any(
-            address.ip in subnet
-            if (subnet := rule.subnet) is not None
-            else int(address.ip) in self._enforcer.addresses(own, rule.who)
+            admits(own, address.ip)
             for own in self._inventory.endpoints_of(server)
             for theirs in self._inventory.endpoints_of(client)
             if theirs.network == own.network
@@ -210,11 +221,11 @@ class PortFilters:
 
     async def _check(self, reference: str, namespace: str) -> float | None:
         """Update a container's table. Returns the seconds until the next check, if it needs one."""
-        container = Container(AttachmentId(""), namespace, reference)
-        endpoints = self._endpoints.beside(container)
+        container = Container(AttachmentId(""), namespace, reference)  # only its namespace matters
+        endpoints = self._endpoints.beside(container)  # all endpoints in that namespace
         is_privileged = not any(map(self._inventory.is_unprivileged, endpoints))
         await self._write(container, again=is_privileged)
-        if not self._endpoints.beside(container):
+        if not self._endpoints.beside(container):  # it has exited or was disconnected
             self._written.pop(namespace, None)
             self._since.pop(namespace, None)
             self._on_networks.pop(namespace, None)
@@ -236,19 +247,21 @@ class PortFilters:
                 for endpoint in endpoints
                 if (info := self._inventory.of(endpoint)) is not None and self._is_described(endpoint, info)
             ]
-            wanted: _Table = None
-            if described:
-                access = self._access_at(described[0][0], planned)
+            wanted: _Table = None  # stays None if the container has no endpoints left
+            if described:  # the rules are known: it gets the filter, if it has any
+                first_endpoint, first_info = described[0]
+                access = self._access_at(first_endpoint, planned)
                 veths = frozenset(endpoint.index for endpoint in endpoints)
-                wanted = access and _Filter(access, described[0][1].interfaces, veths)
+                wanted = _Filter(access, first_info.interfaces, veths) if access else None
                 self._on_networks.pop(namespace, None)
-                if access and (networks := self._other_networks(described[0][1])):
+                if access and (networks := self._other_networks(first_info)):
                     self._on_networks[namespace] = container, networks
-            elif endpoints:
+            elif endpoints:  # the rules are not known yet: it gets its hold, unless it has a table already
                 wanted = next(filter(None, (self._joined.get(endpoint.veth) for endpoint in endpoints)), None)
                 if wanted is None or self._written.get(namespace) is not None:
                     return  # the table stays as it is until the rules are known
-            if namespace not in self._written or self._written[namespace] != wanted or (again and wanted):
+            is_current = namespace in self._written and self._written[namespace] == wanted
+            if not is_current or (again and wanted):
                 await self._apply(container, wanted)
                 self._written[namespace] = wanted
 

@@ -49,12 +49,14 @@ class SenderMaps:
     def changed_names(self, maps: PolicyMaps) -> set[str]:
         """The senders whose DNS records have changed since the last call, in each spelling that a rule may
         have: the address, the name with its network (``web.shop``), and the name alone (``web``).
+
+        Their addresses become unknown, and wait for ``DEBOUNCE`` again.
         """
-        found, addresses, names = set[str](), set[int](), self._node.names
-        hostnames = set[str]()
+        found, addresses, hostnames = set[str](), set[int](), set[str]()
+        names = self._node.names
         while self._changes:
             key = self._changes.pop()
-            self._debouncing.pop(key.address, None)
+            self._debouncing.pop(key.address, None)  # moves it to the end
             self._debouncing[key.address] = time.monotonic()
             hostnames.add(key.hostname)
             addresses.add(key.address)
@@ -63,8 +65,8 @@ class SenderMaps:
         # A changed name can assign its address to another project, which affects the address's other names.
         if names is not None:
             hostnames.update(key.hostname for address in addresses for key in names.directory.at(address))
-        for short in map(self._senders.short, hostnames):
-            found.update((short, short.rpartition(".")[0]))
+        for with_network in map(self._senders.without_domain, hostnames):
+            found.update((with_network, with_network.rpartition(".")[0]))
         return found
 
     def reconcile(self, maps: PolicyMaps) -> None:

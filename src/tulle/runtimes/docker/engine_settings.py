@@ -2,6 +2,8 @@
 
 They come from the ``dockerd`` process: its flags, its environment and its configuration file. Everything here
 blocks. The CLI imports this module, so it must not import the engine's client.
+
+A ``process`` is a directory in /proc, such as /proc/812, so ``process.name`` is the process ID.
 """
 
 import json
@@ -44,23 +46,28 @@ def find_engine(engine_socket: str) -> Path | None:
         with socket.socket(socket.AF_UNIX) as probe:
             probe.settimeout(2)
             probe.connect(engine_socket)
-            creator, path = str(peer_pid(probe)), probe.getpeername()
+            creator_pid, bound_path = str(peer_pid(probe)), probe.getpeername()
     except OSError:
         return None
     for process in candidates:
         with suppress(OSError):  # it has exited
-            if process.name == creator or (_stat(process)[_PARENT] == creator and _holds(process, path)):
+            if process.name == creator_pid:
+                return process
+            if _stat(process)[_PARENT] == creator_pid and _holds(process, bound_path):  # it inherited it
                 return process
     return None
 
 
 def guess_engine(engine_socket: str) -> Path | None:
-    """Like ``find_engine``, or else a dockerd in this network namespace. Never admit a client by this."""
+    """Like ``find_engine``, or else any dockerd in this network namespace.
+
+    That may be the wrong engine, so its settings must never decide which clients are admitted.
+    """
     return find_engine(engine_socket) or next(filter(_is_local, _dockerd_processes()), None)
 
 
 def start_time(process: Path) -> str | None:
-    """Tells a process from a later one with the same ID; None if it has exited."""
+    """The start time, which tells a process from a later one with the same ID; None if it has exited."""
     try:
         fields = _stat(process)
     except OSError:
@@ -89,6 +96,7 @@ def _userland_proxy_of(process: Path) -> bool:
 
 
 def _read[Setting](engine_socket: str, setting_of: Callable[[Path], Setting], default: Setting) -> Setting:
+    """Read one setting from the engine's process; ``default`` if the process cannot be found or read."""
     if process := guess_engine(engine_socket):
         try:
             return setting_of(process)
@@ -98,14 +106,17 @@ def _read[Setting](engine_socket: str, setting_of: Callable[[Path], Setting], de
 
 
 def stop_timeout_of(process: Path) -> int:
-    """``process`` is the engine's directory in /proc. Raises OSError, ValueError and TypeError."""
+    """This engine's default stop timeout. Raises OSError, ValueError and TypeError."""
     if flag := flag_value(command_line(process), f"--{_STOP_OPTION}"):
         return int(flag)
     return int(_config_of(process).get(_STOP_OPTION, STOP_TIMEOUT))
 
 
 def host_binding_of(process: Path) -> str:
-    """Like ``stop_timeout_of``."""
+    """The address at which this engine publishes ports by default, or "". Raises like ``stop_timeout_of``.
+
+    The flag has the form ``--default-network-opt=bridge=OPTION=ADDRESS``; the last one applies.
+    """
     for argument in reversed(command_line(process)):
         name, _, address = argument.removeprefix("--default-network-opt=").rpartition("=")
         if name == f"bridge={HOST_BINDING}":
@@ -157,7 +168,10 @@ def _tls_switches(arguments: list[str], config: dict[str, Any], environ: dict[st
 
 
 def _config_of(process: Path) -> dict[str, Any]:
-    """Only the default file may be missing: dockerd does not start without a file that was specified."""
+    """The content of the engine's configuration file.
+
+    Only the default file may be missing, because dockerd does not start without a file that was specified.
+    """
     name = flag_value(command_line(process), "--config-file")
     file = _seen_by(process, name or _CONFIG_FILE)
     try:
@@ -171,7 +185,10 @@ def _config_of(process: Path) -> dict[str, Any]:
 
 
 def _seen_by(process: Path, name: str) -> Path:
-    """A file of the process, which may have other mounts: by its own path if possible, else through /proc."""
+    """A path at which this process can read the file that ``process`` calls ``name``.
+
+    ``process`` may have other mounts. Unless ``name`` is the same file here, the path goes through /proc.
+    """
     inside = process / ("root" if name.startswith("/") else "cwd") / name.lstrip("/")
     try:
         return Path(name) if inside.samefile(name) else inside
@@ -184,15 +201,15 @@ def _seen_by(process: Path, name: str) -> Path:
 
 
 def _environment_of(process: Path) -> dict[str, str]:
-    """Empty for a command that does not run as root."""
+    """The environment of the process; empty if the caller is not root and may not read it."""
     if os.geteuid() and not os.access(process / "environ", os.R_OK):
         return {}
     entries = os.fsdecode((process / "environ").read_bytes()).split("\0")
-    return dict(entry.partition("=")[::2] for entry in entries)
+    return {name: value for name, _, value in (entry.partition("=") for entry in entries)}
 
 
 def _dockerd_processes() -> list[Path]:
-    """Any user can give a process that name, so only root's are engines."""
+    """The processes called dockerd, of root or of the caller's user: any user can choose that name."""
     found = []
     for process in PROCESSES.glob("[0-9]*"):
         with suppress(OSError):  # it has exited
@@ -202,6 +219,7 @@ def _dockerd_processes() -> list[Path]:
 
 
 def _is_local(process: Path) -> bool:
+    """Whether the process is in this network namespace; True if the caller may not look."""
     try:
         return (process / "ns/net").samefile("/proc/self/ns/net")
     except OSError as error:  # only root can tell

@@ -39,8 +39,11 @@ CHECK_INTERVAL, RESPONSE_TIMEOUT = 20.0, 20.0
 
 
 def _log_line(error: UserError) -> str:
-    """A stopped or silent engine is no error: at each boot, Docker starts after the daemon, and does not
-    respond until it has started its containers."""
+    """The text to log for a failed connection.
+
+    A stopped or silent engine is not shown as an error: at each boot, Docker starts after the daemon, and
+    does not respond until it has started its containers.
+    """
     if isinstance(error, EngineStopped) or error.kind is Kind.SILENT:
         return "waiting for Docker"
     return str(error)
@@ -57,7 +60,11 @@ class Listener(Protocol):
 
 
 class EngineWatcher:
-    """``start`` returns immediately, whether the engine runs or not."""
+    """Passes the engine's events to listeners. ``start`` returns immediately, even if Docker is down.
+
+    One task receives the events and reconnects; its last error is ``_failure``. While it is ``connected``,
+    a second task checks that the engine still responds to requests; its last error is ``_silence``.
+    """
 
     def __init__(self, engine: DockerClient) -> None:
         self._engine = engine
@@ -88,7 +95,8 @@ class EngineWatcher:
 
     async def _follow_for_ever(self) -> None:
         while True:
-            if self._failure is None or self._has_socket():
+            has_never_failed = self._failure is None
+            if has_never_failed or self._has_socket():
                 await self._try_to_follow()
             await asyncio.sleep(self._pause)
             self._pause = min(self._pause * 2, MAX_PAUSE)
@@ -142,7 +150,7 @@ class EngineWatcher:
             self._silence = None
 
     def _has_socket(self) -> bool:
-        """This check is much cheaper than a connection."""
+        """Whether the socket file exists, which is much cheaper to check than to attempt a connection."""
         return os.path.exists(self._engine.socket)
 
     async def _follow(self) -> None:

@@ -32,8 +32,10 @@ def rewrite_own_names(
 
 def write_attached_hosts(found: Inspected, record: Attachment) -> None:
     """Write the entries that a container should have. A failure is reported."""
-    # If the user has mounted a file as /etc/hosts, that is the path. Docker leaves such a file alone too.
-    if {found.id, found.host_config.network_of}.isdisjoint(Path(found.hosts_path).parts):
+    # Docker's own file is in a directory with the ID of the container, or of the one whose network it uses.
+    # Any other path is a file that the user has mounted as /etc/hosts, which Docker leaves alone too.
+    is_mounted_by_user = {found.id, found.host_config.network_of}.isdisjoint(Path(found.hosts_path).parts)
+    if is_mounted_by_user:
         if record.extra_hosts:
             _report(found, "it is a file that you have mounted", "write the entries into that file")
         return

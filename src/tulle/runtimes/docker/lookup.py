@@ -12,7 +12,10 @@ from tulle.runtimes.docker.client import DockerClient, EngineUnreachable, Inspec
 
 
 class Finder:
-    """``known`` returns the ids that the daemon knows, even while the engine is down."""
+    """Asks the engine for containers. A ``text`` is what a user has typed: a name, an id or an id prefix.
+
+    ``known`` returns the ids that the daemon knows, even while the engine is down.
+    """
 
     def __init__(self, engine: DockerClient, domain: str, known: Callable[[], Iterable[str]]) -> None:
         self._known = known
@@ -20,7 +23,7 @@ class Finder:
         self._domain = domain
 
     async def _find(self, text: str) -> Inspected | None:
-        """The container that a user means. Docker itself accepts an id prefix of any length."""
+        """The container that a user means. Docker also matches id prefixes that are too short for tulle."""
         found = await self._engine.find(text)
         return found if found and (found.name == f"/{text}" or abbreviates(text, found.id)) else None
 
@@ -145,4 +148,5 @@ def own_name(container: Inspected, domain: str) -> str:
     if is_under(full, domain):
         return complete(full, domain)
     host = full.strip(".")
-    return of_container(container.name.removeprefix("/") if "." in host or not host else host, domain)
+    is_single_label = host != "" and "." not in host
+    return of_container(host if is_single_label else container.name.removeprefix("/"), domain)

@@ -15,7 +15,8 @@ _PORT = re.compile(r"([0-9]+)/(tcp|udp|sctp)")
 def bound_ports(container: Inspected) -> PortRanges:
     """The container's side of its ``ports``, whether from ``--publish`` or from ``--publish-all``.
 
-    Until it runs, the requested ports stand in. Then only the active ones: an internal network has none.
+    Until the container runs, the requested ports are included. Afterwards only the active ports are, because
+    Docker publishes none on an internal network.
     """
     active = (port for port, bindings in (container.network_settings.ports or {}).items() if bindings)
     requested = None if container.state.running else container.host_config.port_bindings
@@ -34,7 +35,7 @@ def public_ports(container: Inspected) -> PortRanges:
 
 
 def default_bindings(container: Inspected) -> tuple[str, ...]:
-    """The addresses, except the loopback, that Docker has chosen because the user specified none."""
+    """The host addresses, except the loopback, that Docker has chosen for ports that specify no address."""
     requested, chosen = container.host_config.port_bindings or {}, set[str]()
     for port, bindings in (container.network_settings.ports or {}).items():
         specified = {binding.host_ip for binding in requested.get(port) or [PortBinding()]}
@@ -70,6 +71,7 @@ def ipv6_ports(settings: NetworkSettings) -> tuple[Published, ...]:
 
 
 def _next_after(ports: Published) -> Published:
+    """The single port that would continue this range of ports."""
     size = ports.range
     return Published(ports.container_port + size, ports.host_port + size, ports.host_ip, ports.protocol)
 

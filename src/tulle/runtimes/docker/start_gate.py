@@ -1,9 +1,15 @@
 """Delays the command of containers that were created through the API proxy, until they are attached.
 
 Their first process is the wait helper (``host/programs/wait.c``), which this module installs with its socket
-in the state directory. The helper connects to that socket, which is mounted into the container. The
-connection is closed by a successful ``exec``; otherwise the helper sends two bytes that say why the command
-could not be started.
+(the *gate*) in the state directory. Both are mounted into the container. A start has these steps:
+
+1. The helper connects to the gate, and the daemon attaches its container.
+2. The daemon sends ``_GO``, or ``_QUIT`` if the container cannot be attached.
+3. The helper executes the command, which closes the connection. If that fails, it sends two bytes: the errno,
+   and the step that failed. The daemon responds with ``_QUIT``.
+
+The proxy's API request for the start gets the ``Outcome`` (``expect``). If no request waits, the helper
+prints the error instead.
 """
 
 import asyncio
@@ -40,7 +46,7 @@ _MAX_CONNECTIONS = 16
 _GO, _QUIT = b"g", b"q"
 """The responses to the helper. It prints the text that follows ``_QUIT``."""
 _NOT_IN_PATH, _CANNOT_SEE, _NOT_EXECUTABLE, _CANNOT_START = b"psxe"
-"""What failed with a command, as in wait.c."""
+"""The steps of starting a command that can fail, one byte each, as in wait.c."""
 
 
 class Outcome(NamedTuple):
@@ -173,7 +179,8 @@ class StartGate:
         if len(failure) < 2:  # the command runs
             self._report(container_id, Outcome())
             return
-        counts_as_started, problem = explained(failure[0], failure[1], command)
+        error_number, failed_step = failure
+        counts_as_started, problem = explained(error_number, failed_step, command)
         if counts_as_started:  # the start succeeds, and the container prints the error, as without the proxy
             self._report(container_id, Outcome())
             text = f"{problem}\n".encode()
@@ -247,7 +254,10 @@ def _install(directory: Path) -> None:
 
 
 def _listen(path: Path) -> socket.socket:
-    """A socket for all users, because containers can run as any. The path may be of any length."""
+    """A listening socket that is open to all users, because a container can run as any user.
+
+    It is bound through a descriptor of its directory, because a socket's path is limited to 107 bytes.
+    """
     path.unlink(missing_ok=True)
     listener = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
     listener.setblocking(False)

@@ -75,7 +75,7 @@ class PolicyRig(Rig):
             Mock(), self.containers, Mock, stored, hears_docker=lambda: self.hears_docker
         )
         self.rules.senders, self.rules.sender_maps = (
-            SimpleNamespace(short=str),
+            SimpleNamespace(without_domain=str),
             Mock(changed_names=lambda _: set()),
         )
         self.veths.events.changed.subscribe(Subscriber.FEATURES, self.rules.changed)
@@ -171,8 +171,8 @@ async def test_rules_that_the_kernel_refuses_fail_closed_and_are_retried(
     await rig.attach()
     endpoint, maps = rig.endpoint(BOX), Mock()
     rig.rules._path = lambda: Mock(KernelPath, container_maps=maps, in_kernel=True)
-    rig.rules.senders = Mock(short=str, are_incomplete=False, addresses=lambda *_: set())
-    rig.rules.senders.outside_project.return_value = set()
+    rig.rules.senders = Mock(without_domain=str, are_incomplete=False, addresses=lambda *_: set())
+    rig.rules.senders.excluded_by_project.return_value = set()
     maps.rules.allow.side_effect = OSError(errno.ENOMEM, "no memory")
     rig.rules.command(endpoint, "", parse_rules("web"))
     maps.set_rule_state.assert_called_once_with(endpoint.index, RuleState.AWAITED)
