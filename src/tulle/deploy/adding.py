@@ -118,6 +118,7 @@ class Cluster:
         peers = response["peers"]
         if own := self.address(caller):
             peers = [own, *(target for target in peers if _may_reach(own, target))]
+        # ``options`` alternates flags and values. The new host needs these; it may override the ``defaults``.
         options = dict(zip(response["options"][::2], response["options"][1::2], strict=True))
         names = names_for_domain(options.get("--dns-domain"))
         defaults = {f"--{field.replace('_', '-')}": name for field, name in names.items()}
@@ -147,6 +148,7 @@ def _may_reach(target: str, other: str) -> bool:
     if not second.is_literal:
         return True
     is_same_family = is_ipv6(first.host) == is_ipv6(second.host)
+    # ``other`` must be public (None), or in the same private range as ``target``.
     return is_same_family and private_range(second.host) in (None, private_range(first.host))
 
 
@@ -238,7 +240,7 @@ def _update(
         raise UserError(f"it belongs to another cluster. To move it with its containers, {advice}")
     if not cluster.wait_for(host.name):
         raise UserError("it belongs to this cluster, but is not connected; `tulle status` there says why")
-    if host.program != PROGRAM:
+    if host.program != PROGRAM:  # it was not installed from the package, so it cannot be upgraded
         return Outcome("connected already", modified=False)
     with _UPGRADES:
         cluster.check()

@@ -106,7 +106,9 @@ class Shell:
         stderr_lines = done.stderr.decode(errors="replace").strip().splitlines()
         lines = [line.strip() for line in stderr_lines if not line.startswith(_NO_REASON)]
         full = [line for line in lines if _DISK_FULL in line]  # a full disk explains all later errors
-        return Failed([*lines, *full][-1] if lines else f"a command exited with status {done.returncode}")
+        if not lines:
+            return Failed(f"a command exited with status {done.returncode}")
+        return Failed(full[-1] if full else lines[-1])
 
 
 class SshShell(Shell):
@@ -207,7 +209,8 @@ class Caller(NamedTuple):
         command = environment.get("SUDO_COMMAND", "").split(" ")[0]
         is_tulle = os.path.basename(command) == os.path.basename(sys.argv[0])
         is_own_python = os.path.abspath(command) == sys.executable  # as for an unpacked package
-        if os.geteuid() or name == "root" or not (is_tulle or is_own_python):
+        sudo_started_tulle = is_tulle or is_own_python  # and not a root shell
+        if os.geteuid() != 0 or name == "root" or not sudo_started_tulle:
             return cls(None, agent=agent)
         user = find_user(name)
         return cls(name, user.uid, user.gid, user.home, user.groups, agent)
@@ -231,7 +234,8 @@ def _inherited_agent(pid: int) -> str:
     while pid > 1:
         try:
             variables = Path(f"/proc/{pid}/environ").read_bytes().split(b"\0")
-            pid = int(Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[1])
+            fields_after_name = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
+            pid = int(fields_after_name[1])  # its parent
         except OSError:  # it belongs to another user
             return ""
         for variable in variables:

@@ -49,6 +49,7 @@ def upgrade(
         raise UserError(f"its daemon does not start with version {host.version}; see `tulle logs` there")
     if host.version == package.version:
         running = host.report["Version"] if host.report else host.version
+        # Compare only major, minor and patch.
         if version_numbers(running)[:3] < version_numbers(host.version)[:3]:
             raise UserError(
                 f"it has {host.version}, but its daemon still runs {running}: run `tulle up` there"
@@ -132,9 +133,10 @@ def _wait_until_back(shell: Shell, before: dict[str, Any] | None, notes: str) ->
         except Failed as error:
             problem = f"its daemon does not run: {error}"
         else:
-            if before and current["Pid"] == before["Pid"]:
+            if before and current["Pid"] == before["Pid"]:  # the previous daemon still runs
                 hint = "the service did not start its daemon: run `tulle daemon stop` and `tulle up` there"
                 return notes.replace("\n", "; ") or hint
+            # A host that was alone need not connect. Without an earlier report, its configured peers tell.
             had_others = bool(_reached_hosts(before) if before else current["Router"]["Targets"])
             if current["Ready"] and (_reached_hosts(current) or not had_others):
                 return ""

@@ -51,7 +51,7 @@ def effective_rules(host: RunningHost) -> Iterator[tuple[ContainerInfo, Decision
         container = host.containers.get(ident) or ContainerInfo(
             id=RuntimeId(ident), runtime=Runtime.DOCKER, name=row.name
         )
-        decision = decide(stored.get(ident), None, container.labels, default_deny=False)
+        decision = decide(stored.get(ident), requested=None, labels=container.labels, default_deny=False)
         if decision == OPEN and ident in sidecars:
             decision = for_sidecar(sidecars[ident].shown)
         yield container, decision
@@ -61,7 +61,8 @@ def narrower_rules(host: RunningHost) -> Iterator[Finding]:
     """Compares each container's new rules with the rules that the daemon enforces now."""
     for container, decision in effective_rules(host):
         enforced = host.attached[container.id].allow  # None: it accepts everything
-        if decision.access is not Access.BY_RULES or enforced == []:
+        accepts_nothing = enforced == []  # so it cannot lose a client
+        if decision.access is not Access.BY_RULES or accepts_nothing:
             continue
         if enforced is None or decision.problem is not None:
             now = "all connections" if enforced is None else ", ".join(enforced)
@@ -79,7 +80,8 @@ def stopped_containers(host: RunningHost) -> Iterator[Finding]:
     """
     stored = PolicyStore(host.records, keep=lambda _: None)
     for container in host.containers.values():
-        problem = decide(stored.get(container.id), None, container.labels, default_deny=False).problem
+        policy = stored.get(container.id)
+        problem = decide(policy, requested=None, labels=container.labels, default_deny=False).problem
         if problem is not None and container.id not in host.attached and container.networks:
             loss = f"if {container.shown} is connected again, its rules would {problem.reason}"
             yield Finding(loss, problem.remedy)

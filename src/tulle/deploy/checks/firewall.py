@@ -41,7 +41,8 @@ def allowlists(host: RunningHost) -> Iterator[Finding]:
     0.16 bypasses these lists on a host that first ran 0.15, unless it has ``--enforce-allowlists``. Such a
     host lacks the record ``generation``.
 
-    The running daemon's ``egress-unrestricted`` is not used, because it also takes inbound rules for a list.
+    The lists are read from the firewall. The running daemon's warning ``egress-unrestricted`` is not used,
+    because it mistakes inbound rules for an egress allowlist.
     """
     is_enforced = _places_with_switch(host) or boolean(host.variables.get(_VARIABLE) or "0")
     if is_enforced or host.stored("daemon", "generation") is not None:
@@ -88,7 +89,8 @@ def published_ports(host: RunningHost) -> Iterator[Finding]:
     """Finds the published ports that an input rule restricts. 0.16 forwards them despite such a rule."""
     for row in host.get("published-ports")["ports"]:
         ((port, _),) = parse_ports(row["port"])
-        versions = [] if port.is_loopback else [int(family[-1]) for family in row["families"]] or [4]
+        # The IP versions of its external clients. A family's name ends with its version; the default is 4.
+        versions = [] if port.is_loopback else ([int(family[-1]) for family in row["families"]] or [4])
         ports = PortRange(port.protocol, port.number, port.numbers[-1])
         for restriction in restrictions(host.firewalls, [ports]):
             if restriction.version in versions:

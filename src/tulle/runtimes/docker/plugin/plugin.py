@@ -105,7 +105,8 @@ class Plugin:
         name, keep = options.plugin_name, store.node.keep
         self._networks = NetworkRecords(store, records, containers.addresses.default_subnet)
         self._rechecks = Rechecks("Docker's network driver")
-        self._containers, isolated = containers, containers.networks
+        self._containers = containers
+        isolated = containers.networks
         self.former_addresses = former
         isolated.listeners.append(former.networks_changed)
         former.networks_changed()  # since the daemon's start
@@ -190,6 +191,7 @@ class Plugin:
         await self.repair.stop()
         if self._isolated is not None:
             await self._isolated.ipam_change.stop()
+        # While Docker cannot reach the driver, its networks are left alone.
         has_networks = bool(self.problem) or await self._remove_unused_networks()
         await self._server.close()
         await self._driver.finisher.ports.reveal_addresses(self._has_live_restore)
@@ -360,6 +362,7 @@ class Plugin:
 
     def _endpoint_changed(self, change: Change) -> None:
         before, after = change.before, change.after
+        # After its last endpoint is gone, this host may no longer need an isolated network.
         if before and before.network.isolated and not self._containers.endpoints.is_used(before.network.id):
             self._rechecks.request(self._read_containers)
         if after is None or after.engine != DOCKER_NETWORK:
@@ -368,7 +371,7 @@ class Plugin:
             self._isolated.lifecycle.needs.add(after.network.id)
         if not after.index:  # the interface was removed, which Docker does not notice
             self._request_reconcile()
-        elif before is not None and before.lacks_network and not after.lacks_network:
+        elif before is not None and before.lacks_network and not after.lacks_network:  # it was recovered
             self._rechecks.request(self._adopt_running)
 
     def _has_network(self, name: str) -> bool:
@@ -406,7 +409,7 @@ class Plugin:
         wanted = renamed.get(network, network) or self._options.plugin_name
         networks = {network.name: network for network in await list_networks(self._engine)}
         joined = (await self._engine.inspect(container)).networks
-        for name in joined.keys() & networks.keys() - {wanted}:
+        for name in joined.keys() & (networks.keys() - {wanted}):
             if wanted in networks and networks[name].overlaps(networks[wanted]):
                 return f"docker network disconnect {name} {container}"
         return f"docker network connect {wanted} {container}"

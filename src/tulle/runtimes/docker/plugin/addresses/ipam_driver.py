@@ -173,8 +173,8 @@ class Ipam:
         """The address of the container that the requester succeeds; None if there is none, or it is taken.
 
         The requester is the container for which Docker asks. While Docker starts, its API does not respond,
-        so the predecessor is only a ``guess``. A guess is not recorded as a succession, so the container can
-        be quarantined until other hosts have dropped the former names.
+        so the predecessor is only a ``guess``. A guess is not recorded as a succession. So the container can
+        be quarantined until other hosts have dropped the names of the address's previous holder.
         """
         if self._former is None or self._requester is None:
             return None
@@ -222,7 +222,8 @@ class Ipam:
             else:
                 raise UserError(f"{address} is not inside {subnet}, the subnet of the network")
         except UserError as error:
-            if error.status != 409 or error.kind is Kind.OUT_OF_REACH:
+            is_in_use = error.status == 409 and error.kind is not Kind.OUT_OF_REACH
+            if not is_in_use:
                 raise
             raise UserError(f"{self._describe_owner(address, network) or error}{HOW_TO_FREE}", 409) from None
 

@@ -161,7 +161,7 @@ class IsolatedNetworkSync(NetworkSync):
             timeout = loop.call_later(SYNC_TIMEOUT, resume_docker)
             async with self._synchronizing:
                 timeout.cancel()
-                docker_waits = loop.time() < timeout.when()
+                docker_waits = loop.time() < timeout.when()  # otherwise the timer has resumed Docker
                 stopped = await self.ipam_change.prepare(engine_info) if docker_waits else []
                 async with delayed_containers(engine_info) as is_delayed:
                     resume_docker()
@@ -198,8 +198,8 @@ class IsolatedNetworkSync(NetworkSync):
         network, channel = self.networks.behind_copy(network_id), self.networks.channel
         # A network that was created twice, and has lost its name, is replaced unless containers use it.
         is_duplicate = not channel.owns_name(network) and not channel.is_superseded(network)
-        yields_name = is_duplicate and not self._planner.is_used(record.ident, network.id)
-        if network.range != record.subnet or yields_name:
+        is_unused_duplicate = is_duplicate and not self._planner.is_used(record.ident, network.id)
+        if network.range != record.subnet or is_unused_duplicate:
             raise UserError(
                 f"tulle is replacing the network {network.name} to match the cluster; try again", 503
             )
@@ -261,8 +261,9 @@ class IsolatedNetworkSync(NetworkSync):
             should_retry |= bool(self._merger.vacated)
             # 4. Create, replace and remove copies. A network that has lost its name may then be unused.
             actions = await self._planner.plan(records, self._listed, listed_before)
-            is_replacement = {Remove, Create} <= set(map(type, actions))
-            async with delayed_containers(self.publisher.engine_info) if is_replacement else nullcontext():
+            is_replacement = {Remove, Create} <= set(map(type, actions))  # the plan has both kinds
+            delay = delayed_containers(self.publisher.engine_info) if is_replacement else nullcontext()
+            async with delay:
                 for action in actions:
                     should_retry |= await self._apply(action, records)
             should_retry |= self.lifecycle.remove_shadowed()
@@ -292,7 +293,7 @@ class IsolatedNetworkSync(NetworkSync):
             if record.scope is Scope.ISOLATED and record.ident in self._listed
         }
         self._copies.local_names = {  # of the networks that are not copies
-            listed.name for listed in self._listed.values() if listed.id not in records
+            network.name for network in self._listed.values() if network.id not in records
         }
         # A network that a user has removed on this host is marked, until the cluster has removed it too.
         for ident in self._records.removed_here.difference(self.networks.channel.live):
@@ -318,7 +319,8 @@ class IsolatedNetworkSync(NetworkSync):
                 return False
             case Create(network) if self._may_create(network):
                 replaced = (ident for ident, record in records.items() if record.network_id == network.id)
-                await self._copies.create(network, any(self._listed[ident].attachable for ident in replaced))
+                was_attachable = any(self._listed[ident].attachable for ident in replaced)
+                await self._copies.create(network, was_attachable)
                 return False
             case _:  # Wait, or the plan is out of date
                 return True
