@@ -24,6 +24,7 @@ def kernel_plan(
     ``mark`` is a hash of the password, by which a later daemon notices that the password has changed.
     """
     resolver, mac, api = own_resolver(options), bridge_mac(name), options.http_addr
+    gateway = None if resolver is None else Gateway(options.bridge, mac, resolver, options.ipalloc_range)
     return Plan(
         bridge=BridgeConfig(options.bridge, mac, options.mtu, resolver, options.kubernetes),
         firewall=FirewallConfig(
@@ -31,9 +32,7 @@ def kernel_plan(
             options.port,
             closed_ports(options),
             resolver,
-            gateway=None
-            if resolver is None
-            else Gateway(options.bridge, mac, resolver, options.ipalloc_range),
+            gateway=gateway,
             wireguard=device_name(options.bridge) if wireguard.has_device else "",
             has_pods=options.kubernetes,
             non_masquerade_subnets=options.non_masquerade_subnets,

@@ -32,7 +32,7 @@ class RoutedNetworks:
     def __init__(self, firewall: Firewall, bridge: str) -> None:
         self._firewall, self._bridge = firewall, bridge
         self._sources: list[Callable[[], Routed]] = []
-        self._by_address: Callable[[], Routed] = lambda: NOBODY
+        self._narrowing_source: Callable[[], Routed] = lambda: NOBODY  # see ``narrow_by``
         self._earlier = firewall.routed  # of the previous daemon
         self._applied: Routed | None = None
         """None until the firewall and forwarding are known to agree."""
@@ -52,7 +52,7 @@ class RoutedNetworks:
         Its ``networks`` are the subnets that a routed and an internal network share. Inside these subnets,
         its ``without`` replaces the exceptions of the other sources.
         """
-        self._by_address = source
+        self._narrowing_source = source
 
     async def forget_earlier(self) -> None:
         """All runtimes have started: remove the networks that no source lists. Raises as ``reconcile``."""
@@ -65,24 +65,30 @@ class RoutedNetworks:
 
     async def _reconcile(self) -> None:
         async with self._lock:
-            parts, by_address = [source() for source in self._sources], self._by_address()
-            without = _outside([subnet for part in parts for subnet in part.without], by_address.networks)
-            wanted = Routed.of(
-                (subnet for part in (self._earlier, *parts) for subnet in part.networks),
-                [*self._earlier.without, *without, *by_address.without],
-            )
+            wanted = self._wanted()
             if wanted == self._applied:
                 return
-            self._applied = None
+            self._applied = None  # if a step fails, the next call must apply everything again
             await self._firewall.set_routed(wanted)
             if wanted.networks:
                 await asyncio.to_thread(restore, [Forwarding(self._bridge)])
             self._applied = wanted
 
+    def _wanted(self) -> Routed:
+        """The union of all sources, and of what the previous daemon routed."""
+        results = [source() for source in self._sources]
+        narrowing = self._narrowing_source()
+        routed = [subnet for result in (self._earlier, *results) for subnet in result.networks]
+        exceptions = [subnet for result in results for subnet in result.without]
+        narrowed = [*_outside(exceptions, gaps=narrowing.networks), *narrowing.without]
+        return Routed.of(routed, [*self._earlier.without, *narrowed])
+
 
 def _outside(subnets: list[IPv4Network], gaps: Iterable[IPv4Network]) -> list[IPv4Network]:
     """The parts of these subnets that lie outside all ``gaps``."""
     for gap in gaps:
+        # A subnet either contains the gap and is split, or lies inside it and is dropped, or is untouched.
         around = [part for subnet in subnets if gap.subnet_of(subnet) for part in subnet.address_exclude(gap)]
-        subnets = [subnet for subnet in subnets if not subnet.overlaps(gap)] + around
+        untouched = [subnet for subnet in subnets if not subnet.overlaps(gap)]
+        subnets = untouched + around
     return subnets

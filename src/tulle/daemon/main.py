@@ -44,11 +44,11 @@ def main() -> int:
         launch: dict[str, Any] = json.load(sys.stdin)
         background, flags = bool(launch["background"]), launch["flags"]
     except ValueError, KeyError, TypeError:
-        return _report_to_launcher("this is the daemon itself; start it with `tulle up`", 2)
+        return _report_to_launcher("this is the daemon itself; start it with `tulle up`", status=2)
     try:
         options = parse_options(flags)
     except UserError as error:
-        return _report_to_launcher(str(error), 2)
+        return _report_to_launcher(str(error), status=2)
     _set_up_logging(options, background)
     for library in ("asyncio", "aiohttp"):  # at debug level they log a traceback for every malformed request
         logging.getLogger(library).setLevel(max(logging.INFO, logging.getLogger().level))
@@ -66,7 +66,7 @@ def main() -> int:
         return _failed(str(error), background)
     except KeyboardInterrupt:
         logging.getLogger("tulle").info("interrupted during the start")
-        return 130
+        return 128 + signal.SIGINT  # as a shell reports it
     except Exception as error:
         if lack := shortage(error):
             return _failed(f"the daemon cannot run: {lack}", background)
@@ -110,14 +110,16 @@ async def _run(options: LaunchOptions, background: bool) -> bool:
     asyncio.get_running_loop().add_signal_handler(signal.SIGHUP, _ignore_hangup)
     _preload_programs(options.bridge)
     _import_aiohttp()
+    # This imports nearly all modules, so it must follow the two steps above.
     from tulle.daemon.startup import run_daemon
 
     workers = _start_threads()
     asyncio.get_running_loop().set_exception_handler(_log_problem)
     gc.freeze()  # exclude imported modules from garbage collection
     gc.set_threshold(10_000)  # by default, each rebuilt table of a large cluster starts a collection
-    gc.enable()
-    Check.phase = asyncio.get_running_loop().time() % 1  # so daemons on one clock do not wake together
+    gc.enable()  # ``__main__`` has disabled it for the imports
+    # Periodic checks run at this fraction of a second, so that daemons on one machine do not wake together.
+    Check.phase = asyncio.get_running_loop().time() % 1
     ready = asyncio.Event()
     heartbeat = asyncio.ensure_future(
         Check("the report to systemd", partial(report_life, ready, workers.works)).finish()
@@ -134,18 +136,19 @@ async def _run(options: LaunchOptions, background: bool) -> bool:
     asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, abort_start)
     try:
         await asyncio.wait({daemon, until_ready}, return_when=asyncio.FIRST_COMPLETED)
-    except asyncio.CancelledError:  # by SIGINT; only the daemon may cancel its own tasks
+    except asyncio.CancelledError:  # by SIGINT
+        # Let the daemon clean up in its own order. Otherwise, asyncio would cancel all its tasks together.
         daemon.cancel()
         await asyncio.wait({daemon})
         raise
     until_ready.cancel()
-    if daemon.cancelled():
+    if daemon.cancelled():  # by ``abort_start``
         heartbeat.cancel()
         if background:
             raise UserError("the daemon was stopped during its start")
         logging.getLogger("tulle").info("stopped during the start")
         return True
-    if background and not daemon.done():
+    if background and not daemon.done():  # it is ready, so the launcher may return
         _close_standard_streams()
     by_signal = await daemon
     heartbeat.cancel()
@@ -212,7 +215,7 @@ def _failed(text: str, background: bool, internal: Exception | None = None) -> i
     """Report why the daemon exits: in the log, to systemd, and to the command that has started it."""
     logging.getLogger("tulle").error("%s", text, exc_info=internal)
     notify_failure(text)
-    return _report_to_launcher(text, 1) if background else 1
+    return _report_to_launcher(text, status=1) if background else 1
 
 
 def _report_to_launcher(text: str, status: int) -> int:

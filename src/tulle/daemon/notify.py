@@ -22,6 +22,8 @@ PATIENCE = 120.0
 """Seconds for which all threads may be busy, or the event loop may be held up by a slow machine."""
 MAX_CPU_TIME = 3.0
 """Seconds of CPU time without a report, after which the event loop is not slow but in an endless loop."""
+_LATE_AFTER = 1.5
+"""The event loop is late when this many intervals have passed since it last ran."""
 _REPORTS = 5
 """The number of reports within the watchdog's timeout or ``EXTENSION``, whichever is shorter."""
 
@@ -36,8 +38,10 @@ async def report_life(ready: asyncio.Event, works: Callable[[], bool]) -> None:
         return
     watchdog = _watchdog_seconds()
     interval = min(EXTENSION, watchdog or EXTENSION) / _REPORTS
-    began = worked_at = time.monotonic()
-    extend_until, has_started = began + MAX_EXTENDED, False
+    began = time.monotonic()
+    worked_at = began  # when the worker threads last made progress
+    extend_until = began + MAX_EXTENDED  # until when a start or a stop gets more time
+    has_started = False
     slow_loop = SlowLoop(interval)
     try:
         if watchdog is not None:
@@ -45,7 +49,8 @@ async def report_life(ready: asyncio.Event, works: Callable[[], bool]) -> None:
         while True:
             now = time.monotonic()
             slow_loop.has_run()
-            worked_at = now if works() else worked_at
+            if works():
+                worked_at = now
             is_working = now - worked_at < PATIENCE
             if ready.is_set():
                 extend_until = now + MAX_EXTENDED  # for the stop, which may begin at any time
@@ -92,24 +97,30 @@ class SlowLoop:
         self._stopped.set()
 
     def has_run(self) -> None:
+        """Note the time, and the CPU time of the loop's thread. One tuple keeps them consistent."""
         self._last_run = time.monotonic(), time.clock_gettime(self._cpu_clock)
 
     def _watch(self) -> None:
-        cpu_time = self._last_run[1]
+        _, cpu_time = self._last_run
         while not self._stopped.wait(self._interval):
             ran_at, cpu_time_at_run = self._last_run
             previous_cpu_time, cpu_time = cpu_time, time.clock_gettime(self._cpu_clock)
-            if not 1.5 * self._interval < time.monotonic() - ran_at < PATIENCE:
-                continue  # the loop is on time and reports itself, or is so late that it is considered hung
-            # The loop has made progress, but has had too little CPU time to be in an endless loop.
-            is_starved = previous_cpu_time < cpu_time < cpu_time_at_run + MAX_CPU_TIME
+            silent_for = time.monotonic() - ran_at
+            if silent_for <= _LATE_AFTER * self._interval:
+                continue  # the loop is on time, and reports itself
+            if silent_for >= PATIENCE:
+                continue  # the loop is considered hung
+            has_progressed = cpu_time > previous_cpu_time
+            is_spinning = cpu_time >= cpu_time_at_run + MAX_CPU_TIME
+            is_starved = has_progressed and not is_spinning
             if is_starved or self._waits_for_disk():
                 notify("WATCHDOG=1")
 
     def _waits_for_disk(self) -> bool:
         """Whether the loop's thread is in uninterruptible sleep (state D in its /proc stat file)."""
         try:
-            return self._stat.read_bytes().rpartition(b")")[2].split()[0] == b"D"
+            _, _, after_name = self._stat.read_bytes().rpartition(b")")  # "PID (NAME) STATE ..."
+            return after_name.split()[0] == b"D"
         except OSError:  # this host is short of file descriptors or memory, which is not a hang either
             return True
 

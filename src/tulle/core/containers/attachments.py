@@ -82,12 +82,14 @@ class Attachment(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     ) -> Attachment:
         """The record ``before`` (None: there was none), changed by a request that has got these addresses."""
         known = before or cls(container=container)
+        # The container's own name is its default DNS name, unless the request has ``names``.
         own_name = (request.container.hostname,) if request.container.hostname is not None else ()
         manual = {address.interface for address in request.addresses if isinstance(address, ManualAddress)}
         combined = tuple(dict.fromkeys([*known.addresses, *addresses]))
         chosen = tuple(address for address in combined if address in manual or address in known.chosen)
         hostname = request.hostname or known.hostname
-        if known.kind.routed:  # CNI or Podman has connected it, and a user adds to that
+        is_connected_by_plugin = known.kind.routed
+        if is_connected_by_plugin:  # a user can add addresses and a name, but the plugin's settings stay
             return msgspec.structs.replace(known, addresses=combined, chosen=chosen, hostname=hostname)
         return cls(
             container=container,
@@ -159,12 +161,13 @@ class Attachments:
         self._keep = keep
         self.saved = saved
         self._known: dict[str, dict[str, Attachment]] = {}
-        """By container and network."""
+        """By container ID, and then by ``network_key``."""
         for kind, key, value in records:
+            if kind != _KIND:
+                continue
             try:
-                if kind == _KIND:
-                    found = msgspec.json.decode(value, type=Attachment, dec_hook=lambda to, text: to(text))
-                    self._known.setdefault(found.container.id, {})[found.network] = found
+                found = msgspec.json.decode(value, type=Attachment, dec_hook=lambda to, text: to(text))
+                self._known.setdefault(found.container.id, {})[found.network] = found
             except msgspec.MsgspecError, ValueError:
                 keep(Save(kind, key, None))  # drop it; ``takeover`` rebuilds it from the container's veth
 
@@ -191,11 +194,11 @@ class Attachments:
 
     def restore(self, container_id: str, records: Iterable[Attachment]) -> None:
         """Make these the only records of a container."""
-        former = {record.network for record in self.of(container_id)}
+        unwanted = {record.network for record in self.of(container_id)}
         for record in records:
             self.put(record)
-            former.discard(record.network)
-        for network in former:
+            unwanted.discard(record.network)
+        for network in unwanted:
             self.drop(container_id, network)
 
     def drop(self, container_id: str, network: str) -> None:

@@ -33,14 +33,23 @@ class BridgedServices:
             self._with_links[after.id] = after
         if not changed.labels.project:
             return []
-        members = self._projects.pop(changed.labels.project, {})
-        old = members.pop(changed.id, None)
-        new = after if after is not None and self._bridges(after) else None
-        affected = list(members.values()) if _addressed_as(old) != _addressed_as(new) else []
+        new_member = after if after is not None and self._bridges(after) else None
+        return self._replace_member(changed.labels.project, changed.id, new_member)
+
+    def _replace_member(
+        self, project: str, container_id: str, new: ContainerInfo | None
+    ) -> list[ContainerInfo]:
+        """Store a member of a project, or remove it if ``new`` is None.
+
+        Returns the other members if this member's names or networks have changed, and otherwise nothing.
+        """
+        members = self._projects.pop(project, {})
+        old = members.pop(container_id, None)
+        affected = list(members.values()) if _name_and_interfaces(old) != _name_and_interfaces(new) else []
         if new is not None:
             members[new.id] = new
-        if members:
-            self._projects[changed.labels.project] = members
+        if members:  # a project without members stays removed
+            self._projects[project] = members
         return affected
 
     def names_for(self, endpoint: Endpoint) -> frozenset[str]:
@@ -61,7 +70,8 @@ class BridgedServices:
         names: set[str] = set()
         for member in members.values():
             networks = {interface.network_id for interface in member.interfaces}
-            if networks & bridges and not networks & tulle_networks:
+            shares_bridge = not networks.isdisjoint(bridges)
+            if shares_bridge and networks.isdisjoint(tulle_networks):
                 names |= _names(member, bridges)
                 names.update(alias for alias, target in client.links if target == member.name)
         return frozenset(names)
@@ -74,15 +84,17 @@ class BridgedServices:
 
     def _bridges(self, container: ContainerInfo) -> set[str]:
         """The ids of a container's networks that have another driver than tulle's."""
-        others = (interface for interface in container.interfaces if not self._endpoints.at(interface.veth))
-        return {interface.network_id for interface in others}
+        # Only an interface on a tulle network has an endpoint.
+        foreign = (interface for interface in container.interfaces if not self._endpoints.at(interface.veth))
+        return {interface.network_id for interface in foreign}
 
 
-def _addressed_as(container: ContainerInfo | None) -> object:
+def _name_and_interfaces(container: ContainerInfo | None) -> object:
     """The fields that decide a container's names, for comparison."""
     return container and (container.name, container.interfaces)
 
 
 def _names(container: ContainerInfo, networks: set[str]) -> set[str]:
+    """A container's name and its aliases on these networks."""
     there = (interface for interface in container.interfaces if interface.network_id in networks)
     return {name for interface in there for name in (container.name, *interface.aliases)}

@@ -1,9 +1,9 @@
 """The step of ``reconcile`` that makes this host the default gateway of containers.
 
-    Container         Its engine has       Is this host its gateway?
-    Podman, CNI       ``routed``           yes
-    Docker's driver   ``moves_interface``  the driver arranges that, not this module
-    attached          neither              only for IPv6, and only with ``has_egress``
+    Container         Flag of its ``Engine``   Is this host its gateway?
+    Podman, CNI       ``routed``               yes
+    Docker's driver   ``moves_interface``      the driver arranges that, not this module
+    attached          neither                  only for IPv6, and only with ``has_egress``
 
 An *attached* container was connected while it ran, for example by ``tulle container attach``.
 
@@ -47,8 +47,8 @@ class DefaultGateway:
         # Whether any container has needed this host as its gateway; never reset.
         self._is_needed = False
         self._has_loopback_access = False
-        """Whether the bridge was set up to reach containers through 127.0.0.1 and ::1. Only from then on
-        does the reconciler restore that."""
+        """Whether the host was set up to reach containers' published ports at 127.0.0.1 and ::1. Until then,
+        ``describe`` does not ask the kernel's reconciler to keep those settings."""
         routed.add_source(self._wanted)
         self.check = Check("the gateway of attached containers", self._route_networks)
         self.attached_check = Check("the firewall for attached containers", self._restrict_attached)
@@ -72,11 +72,11 @@ class DefaultGateway:
         """Ensure that the gateway is present for a container that needs it. Raises UserError and OSError."""
         if _is_attached(endpoint):
             await self._restrict_attached()
-        if endpoint.engine.routed:
+        if _is_of_plugin(endpoint):
             await self._route_networks()
             await asyncio.to_thread(restore, loopback_access(self._veths.bridge))
             self._has_loopback_access = True
-        elif _has_egress_without_driver(endpoint):
+        elif _has_egress_without_driver(endpoint):  # attached, so it needs the gateway only for IPv6
             try:
                 await self._route_networks()
             except (UserError, OSError) as error:
@@ -89,14 +89,15 @@ class DefaultGateway:
         it for IPv6.
         """
         await self._restrict_attached()
-        ours = [endpoint for endpoint in self._veths.endpoints if not endpoint.engine.moves_interface]
-        self._has_loopback_access = any(endpoint.engine.routed for endpoint in self._veths.endpoints)
-        if any(endpoint.engine.routed or (was_gateway and endpoint.ipv6) for endpoint in ours):
+        self._has_loopback_access = any(map(_is_of_plugin, self._veths.endpoints))
+        without_driver = [each for each in self._veths.endpoints if not each.engine.moves_interface]
+        has_used_ipv6 = was_gateway and any(endpoint.ipv6 for endpoint in without_driver)
+        if has_used_ipv6 or any(map(_is_of_plugin, without_driver)):
             await self._route_networks()
 
     def describe(self) -> list[KernelObject]:
         """The kernel objects for the reconciler: the settings for reaching containers through loopback."""
-        is_used = any(endpoint.engine.routed for endpoint in self._veths.endpoints)
+        is_used = any(map(_is_of_plugin, self._veths.endpoints))
         return loopback_access(self._veths.bridge) if is_used and self._has_loopback_access else []
 
     async def _restrict_attached(self) -> None:
@@ -104,6 +105,7 @@ class DefaultGateway:
         await self._set_attached([str(ip) for endpoint in attached for ip in endpoint.ips])
 
     async def _route_networks(self) -> None:
+        """Make this host the gateway from now on, for the subnets of ``_wanted``."""
         self._is_needed = True
         await self._routed_networks.reconcile()
 
@@ -112,10 +114,16 @@ class DefaultGateway:
         if not self._is_needed:
             return NOBODY
         networks = self._networks.all()
-        routed = [network.range for network in networks if network.routed]
+        with_egress = [network.range for network in networks if network.routed]
+        without_egress = [network.range for network in networks if not network.routed]
         if self._addresses.default_subnet is not None:
-            routed.append(self._addresses.default_subnet)
-        return Routed.of(routed, [network.range for network in networks if not network.routed])
+            with_egress.append(self._addresses.default_subnet)
+        return Routed.of(with_egress, without_egress)
+
+
+def _is_of_plugin(endpoint: Endpoint) -> bool:
+    """Whether the Podman or CNI plugin has connected the container."""
+    return endpoint.engine.routed
 
 
 def _is_attached(endpoint: Endpoint) -> bool:

@@ -71,8 +71,10 @@ class ContainerFiles:
     def readdress(self, container_id: str, former: IPv4Address, new: IPv4Address) -> None:
         """Replace an address of a container in its hosts file. Raises OSError."""
         name = namespace_name(container_id)
-        hosts = NETNS_DIRECTORY / (name or "") / "hosts"
-        if name is not None and _is_ours(hosts):
+        if name is None:
+            return
+        hosts = NETNS_DIRECTORY / name / "hosts"
+        if _is_ours(hosts):
             overwrite_file(hosts, hosts.read_text().replace(f"\n{former}\t", f"\n{new}\t").encode())
 
     def namespace_using_dns(self, container_id: str) -> str | None:
@@ -90,6 +92,7 @@ class ContainerFiles:
             if had_hosts:
                 hosts.unlink()
             had_resolv_conf = resolv_conf.remove_for_namespace(name)
+            # Together with a resolv.conf, ``remove_for_namespace`` has already removed an empty directory.
             if had_hosts and not had_resolv_conf and not any(hosts.parent.iterdir()):
                 hosts.parent.rmdir()
         except (OSError, UserError) as error:
@@ -102,7 +105,8 @@ class ContainerFiles:
             return short
         domain = self._dns.domain.rstrip(".")
         full = short if short.lower().endswith(f".{domain}") else f"{short}.{domain}"
-        return f"{full} {full[: -len(domain) - 1]}"
+        without_domain = full[: -len(f".{domain}")]
+        return f"{full} {without_domain}"
 
     def _write_resolv_conf(self, name: str, dns: DnsService) -> None:
         text = resolv_conf.for_container(str(dns.address), dns.domain, self._host_conf.current())

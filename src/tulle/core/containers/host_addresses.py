@@ -28,6 +28,14 @@ masquerading or b"0" without. ``_NO_FORWARD`` follows unless the host forwards o
 _NO_FORWARD = b" no-forward"
 
 
+def _encode(exposed: Exposed) -> bytes:
+    return (b"1" if exposed.masquerade else b"0") + (b"" if exposed.forward else _NO_FORWARD)
+
+
+def _decode(address: IPv4Interface, value: bytes) -> Exposed:
+    return Exposed(address, masquerade=not value.startswith(b"0"), forward=not value.endswith(_NO_FORWARD))
+
+
 class HostAddresses:
     """The caller must not run two changes concurrently. They raise UserError and OSError."""
 
@@ -53,8 +61,7 @@ class HostAddresses:
     async def adopt(self, records: Sequence[Record], survives_reboot: bool) -> None:
         """Take over the addresses that a previous daemon gave to the host, and restore missing ones.
 
-        After a reboot, the bridge is new (not ``adopted``), and the addresses are released unless
-        ``survives_reboot``.
+        After a reboot, the addresses are released instead, unless ``survives_reboot``.
         """
         stored = {IPv4Interface(key): value for kind, key, value in records if kind == KIND}
         on_bridge = await self.on_bridge()
@@ -63,11 +70,10 @@ class HostAddresses:
         for interface in held:
             if interface in on_bridge:
                 continue
-            if self._exposure.adopted or survives_reboot:
-                value = stored.get(interface, b"1")
-                await self._exposure.expose(
-                    interface, not value.startswith(b"0"), not value.endswith(_NO_FORWARD)
-                )
+            has_rebooted = not self._exposure.adopted  # no bridge of a previous daemon was found
+            if survives_reboot or not has_rebooted:
+                exposed = _decode(interface, stored.get(interface, b"1"))
+                await self._exposure.expose(interface, exposed.masquerade, exposed.forward)
             else:
                 self._release(interface)
         for interface in on_bridge:
@@ -79,15 +85,15 @@ class HostAddresses:
         on_bridge = await self.on_bridge()
         held = {address.ip for address in self._addresses.held_by(EXPOSED_HOST)}
         released = [exposed.address for exposed in wanted if exposed.address.ip not in held]
-        if released and self._addresses.default_subnet is not None:
+        has_ipam = self._addresses.default_subnet is not None
+        if released and has_ipam:  # a concurrent ``hide`` has released an address since its allocation
             raise UserError(f"{released[0]} was hidden at the same time; repeat this command", 409)
         for exposed in wanted:
             if exposed.address not in on_bridge:
                 self._provisional.add(exposed.address)
             if exposed.address in self._provisional or not keep_settings:
                 await self._exposure.expose(exposed.address, exposed.masquerade, exposed.forward)
-                value = (b"1" if exposed.masquerade else b"0") + (b"" if exposed.forward else _NO_FORWARD)
-                self._keep(Save(KIND, str(exposed.address), value))
+                self._keep(Save(KIND, str(exposed.address), _encode(exposed)))
 
     def confirm(self, interfaces: Iterable[IPv4Interface]) -> None:
         """Make these addresses permanent. Unlike the other methods, this may be called during a change."""
@@ -117,7 +123,7 @@ class HostAddresses:
         try:
             await self._exposure.hide(interface)
         except UserError, OSError:
-            if interface in await self.on_bridge():
+            if interface in await self.on_bridge():  # otherwise it is gone despite the error, so release it
                 raise
         self._release(interface)
 

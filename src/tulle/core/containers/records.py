@@ -6,6 +6,19 @@ complete it. They never write a container's DNS records themselves: those follow
 For an attached container's own names, the direction is reversed. They come from requests (``attach``,
 ``dns add``), which must register them in one transaction with the addresses. The record then copies the names
 that are registered.
+
+What ``refresh`` stores depends on the container:
+
+    Container                                          Record
+    unknown to Docker and Podman                       built from its endpoints alone; none without endpoints
+    connected, but not described by its runtime yet    unchanged
+    connected and running                              complete, and applied to DNS
+    has never run on a tulle network                   CREATED if it is in a project and will use tulle
+    disconnected while it runs                         none
+    has exited                                         STOPPED, with its last endpoints
+
+A *second copy* is a running container whose service has its data on another host (``features.claims``). Its
+names are withheld from DNS, and exist only in its record.
 """
 
 from collections.abc import Callable, Sequence
@@ -69,7 +82,8 @@ class ContainerRecords:
             self.refresh(owner.id)
 
     def endpoint_changed(self, change: Change) -> None:
-        self.refresh(self._id_of(change.endpoints[-1]))
+        latest = change.endpoints[-1]  # for a removed endpoint, its last state
+        self.refresh(self._id_of(latest))
 
     def refresh(self, container_id: str) -> None:
         """Build a container's record again, and apply it to DNS. ``container_id`` is the record's ``id``."""
@@ -77,7 +91,9 @@ class ContainerRecords:
             return
         old = self._channel.get(self._me, container_id)
         if (container := self._inventory.get(container_id)) is None:
-            if old is None or old.runtime not in self._inventory.unlisted:
+            # After a restart of the daemon, the record stays until its runtime has listed its containers.
+            awaits_runtime = old is not None and old.runtime in self._inventory.unlisted
+            if not awaits_runtime:
                 self._store(container_id, self._without_runtime(container_id))
             return
         if container.namespace:  # before Podman described it, it may have got a record under its namespace
@@ -89,13 +105,14 @@ class ContainerRecords:
             record = self._complete(container, record)
             self._store(container_id, record)
             veths = (endpoint.veth for endpoint in self._inventory.endpoints_of(container))
-            write_names(self._runner, record, next(veths, ""))
+            write_names(self._runner, record, veth=next(veths, ""))
         elif old is None or old.state is State.CREATED:  # it has never run on a tulle network
             created = structs.replace(record, state=State.CREATED, not_ready=None, endpoints=())
             self._store(container_id, created if record.project and self._uses_tulle(container) else None)
+        elif self._was_disconnected(container, old):
+            self._store(container_id, None)
         else:
-            was_disconnected = self._was_disconnected(container, old)
-            self._store(container_id, None if was_disconnected else _stopped(container, record, old))
+            self._store(container_id, _stopped(container, record, old))
 
     def _was_disconnected(self, container: ContainerInfo, old: ContainerRecord) -> bool:
         """Whether a container has lost its endpoints because it was disconnected, not because it exits.
@@ -103,10 +120,13 @@ class ContainerRecords:
         An exiting container loses its endpoints before its runtime reports the exit, so it also seems to run.
         But it still has its attachments, or its addresses in the runtime.
         """
-        if not container.runs or container.namespace or self._containers.attachments.of(container.id):
+        if not container.runs:
             return False
-        last = {address for endpoint in old.endpoints for address in endpoint.addresses}
-        return last.isdisjoint(interface.address for interface in container.interfaces)
+        is_connected_in_podman = bool(container.namespace)
+        if is_connected_in_podman or self._containers.attachments.of(container.id):
+            return False
+        last_addresses = {address for endpoint in old.endpoints for address in endpoint.addresses}
+        return last_addresses.isdisjoint(interface.address for interface in container.interfaces)
 
     def _store(self, container_id: str, record: ContainerRecord | None) -> None:
         """Write a record to the gossip channel; None removes it. A rejected record is reported."""
@@ -123,7 +143,8 @@ class ContainerRecords:
             failures.report(work, Code.LIMIT_REACHED, effect, error)
         else:
             failures.resolved(work)
-        if record is not None and self._channel.generation != generation and _decides_traffic(record):
+        has_changed = self._channel.generation != generation
+        if record is not None and has_changed and _must_save_now(record):
             self._channel.save_now()
         self._runner.pump_soon()
 
@@ -147,48 +168,56 @@ class ContainerRecords:
             directory=labels.directory,
             is_one_off=labels.one_off,
             not_ready=container.not_ready,
-            endpoints=tuple(part for endpoint in endpoints for part in self._endpoint(endpoint, withheld)),
+            endpoints=tuple(part for each in endpoints for part in self._endpoint_records(each, withheld)),
         )
-        for complete in self._containers.record_sources if container.runs else ():
-            record = complete(container, record)
+        if container.runs:
+            for add_runtime_fields in self._containers.record_sources:
+                record = add_runtime_fields(container, record)
         return record
 
     def _without_runtime(self, container_id: str) -> ContainerRecord | None:
         """The record of a container that neither Docker nor Podman knows; None if it is not connected."""
         if not (endpoints := self._containers.endpoints.of(container_id)):
             return None
-        of_job = next((each for each in self._containers.attachments.of(container_id) if each.project), None)
+        # Only an attachment for a Nomad job has a project. Its first name is that of its group in the job.
+        attachments = self._containers.attachments.of(container_id)
+        of_job = next((attachment for attachment in attachments if attachment.project), None)
         return ContainerRecord(
             id=container_id,
             name=endpoints[0].container.shown,
             project=of_job.project if of_job else "",
             service=of_job.names[0] if of_job else "",
             aliases=() if of_job else None,
-            endpoints=tuple(part for endpoint in endpoints for part in self._endpoint(endpoint)),
+            endpoints=tuple(part for endpoint in endpoints for part in self._endpoint_records(endpoint)),
         )
 
-    def _endpoint(self, endpoint: Endpoint, withheld: Sequence[EndpointRecord] = ()) -> list[EndpointRecord]:
+    def _endpoint_records(
+        self, endpoint: Endpoint, withheld: Sequence[EndpointRecord] = ()
+    ) -> list[EndpointRecord]:
         """The record of an endpoint, or several records if its addresses have different names.
 
-        ``withheld``: the previous endpoint records of a *second copy*, a container whose data is on another
-        host. Its names are not registered in DNS, so they are taken from there.
+        ``withheld``: the previous endpoint records of a second copy. Its names are not registered in DNS, so
+        they are copied from these records.
         """
         containers = self._containers
         holder = containers.name_holder(endpoint)
         attachment = containers.attachments.get(endpoint.container.id, endpoint.network)
-        if endpoint.engine == PODMAN and attachment is not None and attachment.aliases:
-            holder = ""  # ``KilledContainers`` has withdrawn its names
+        # A killed Podman container keeps its endpoint. ``KilledContainers`` then moves its names from DNS to
+        # the attachment's ``aliases``.
+        was_killed = endpoint.engine == PODMAN and attachment is not None and bool(attachment.aliases)
+        if was_killed:
+            holder = ""  # it must not have DNS records
         domain = containers.domain_of(endpoint.network)
         registered = [
             (name, at)
             for name, at in containers.names.records_of(holder)
             if decode_name(name)[1] is Kind.NAME
         ]
-        by_names: dict[tuple[str, ...], list[str]] = {}
+        addresses_by_names: dict[tuple[str, ...], list[str]] = {}
         for address in (interface.ip for interface in endpoint.addresses):
             names = {relative_name(name, domain) for name, at in registered if at == address}
             names.update(*(each.names for each in withheld if str(address) in each.addresses))
-            by_names.setdefault(tuple(sorted(names)), []).append(str(address))
+            addresses_by_names.setdefault(tuple(sorted(names)), []).append(str(address))
         return [
             EndpointRecord(
                 network=endpoint.network.name if endpoint.network.isolated else "",
@@ -198,15 +227,17 @@ class ContainerRecords:
                 domain=domain,
                 names=names,
             )
-            for names, addresses in by_names.items()
+            for names, addresses in addresses_by_names.items()
         ]
 
     def _names_changed(self, holder: str) -> None:
-        if not holder.startswith(DOCKER_HOLDER):
+        is_of_docker_driver = holder.startswith(DOCKER_HOLDER)  # then its names follow from its record
+        if not is_of_docker_driver:
             self._renamed.add(holder)
             self.renamed_check.request()
 
     def _follow_names(self) -> None:
+        """Copy the names that requests have changed into the records of the connected containers."""
         renamed, self._renamed = self._renamed, set()
         for holder in renamed:
             if self._containers.endpoints.of(holder):
@@ -229,7 +260,7 @@ class ContainerRecords:
         return RETRY_DELAY if any(record.runtime in self._inventory.unlisted for record in missing) else None
 
 
-def _decides_traffic(record: ContainerRecord) -> bool:
+def _must_save_now(record: ContainerRecord) -> bool:
     """Whether a record must be written to disk immediately, together with the container's DNS names.
 
     Otherwise, after a crash, this host would withdraw the record until the runtime responds. That matters for
@@ -240,7 +271,10 @@ def _decides_traffic(record: ContainerRecord) -> bool:
 
 
 def _stopped(container: ContainerInfo, record: ContainerRecord, old: ContainerRecord) -> ContainerRecord:
-    """The record of a stopped container, with its last endpoints."""
+    """The record of a stopped container, with its last endpoints.
+
+    The other fields come from the new ``record``, or from ``old`` while the container's labels are uncertain.
+    """
     endpoints = tuple(structs.replace(endpoint, holder="") for endpoint in old.endpoints)
     described = record if container.labels.decided else structs.replace(old, is_second_copy=False)
     return structs.replace(described, state=State.STOPPED, not_ready=None, endpoints=endpoints)

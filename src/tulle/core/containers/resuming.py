@@ -31,11 +31,14 @@ async def resume(containers: AttachmentReconciler, container: Container, name: s
     record, endpoint = containers.attachments.get(container.id, SHARED), containers.find(container.id)
     if record is None:
         return None
-    if endpoint is not None and endpoint.container.namespace == container.namespace:
-        _follow_name(containers, record, name)
-        return None
-    if endpoint is not None:  # the endpoint is in the container's former namespace
-        await containers.pause(container.id)  # it was restarted before its exit was noticed
+    if endpoint is not None:
+        is_still_connected = endpoint.container.namespace == container.namespace
+        if is_still_connected:
+            _follow_name(containers, record, name)
+            return None
+        # It was restarted before its exit was noticed, so the endpoint is in its previous namespace. Handle
+        # that exit first, which changes the record.
+        await containers.pause(container.id)
         record = containers.attachments.get(container.id, SHARED) or record
     async with containers.rollback_on_error(container.id):
         reallocating = _reallocate(containers, structs.replace(record, container=container, names=(name,)))
@@ -71,7 +74,8 @@ def _follow_name(containers: AttachmentReconciler, record: Attachment, name: str
     ident, renamed = record.container.id, structs.replace(record, names=(name,))
     if record.names and record.names != renamed.names:
         containers.names.rename(ident, record.names[0], name)
-    if record.hostname is None and not containers.names.records_of(ident):  # DNS was off before
+    lacks_default_name = record.hostname is None and not containers.names.records_of(ident)
+    if lacks_default_name:  # DNS was turned off when it was attached
         containers.register_names(renamed, SHARED, None, record.addresses)
     containers.attachments.put(renamed)
 

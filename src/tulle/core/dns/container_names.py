@@ -4,6 +4,8 @@ Most DNS records follow from a container record (``write_names``). Requests add 
 (``add_name``, ``remove_names``): the names from ``tulle container attach`` and from ``tulle dns add``.
 
 Callers use plain names. While a container is not ready, ``web`` is stored and gossiped as ``_unhealthy.web``.
+*Internal* DNS records are not names for clients: they tell other hosts a container's identities for allow
+rules, or its published ports.
 """
 
 import logging
@@ -38,39 +40,46 @@ def write_names(runner: NodeRunner, container: ContainerRecord, veth: str) -> No
     """
     if (nameserver := runner.node.names) is None:
         return
-    addresses = {
+    holders_and_addresses = {
         (endpoint.holder, IPv4Address(address))
         for endpoint in container.endpoints
-        for address in (endpoint.addresses if endpoint.holder else ())
+        if endpoint.holder  # without a holder, an endpoint cannot have DNS records
+        for address in endpoint.addresses
     }
 
     def registered() -> set[DnsRecord]:
+        """The container's current DNS records, in lower case."""
         return {
             DnsRecord(holder, hostname.lower(), address)
-            for holder in {holder for holder, _ in addresses}
+            for holder in {holder for holder, _ in holders_and_addresses}
             for hostname, address in nameserver.records_of(holder)
-            if (holder, address) in addresses
+            if (holder, address) in holders_and_addresses
         }
 
-    before, wanted, errors = registered(), set[DnsRecord](), dict[Kind, UserError]()
+    before = registered()
+    wanted: set[DnsRecord] = set()
+    errors: dict[Kind, UserError] = {}
     for record in dns_records(container):
-        wanted.add(lower_case := record._replace(hostname=record.hostname.lower()))
+        lower_case = record._replace(hostname=record.hostname.lower())
+        wanted.add(lower_case)
         try:
             if lower_case not in before:
                 nameserver.add(*record, now())
         except UserError as error:
-            errors[decode_name(record.hostname)[1]] = error
+            kind = decode_name(record.hostname)[1]
+            errors[kind] = error
     for record in registered() - wanted:
         nameserver.remove(*record, now())
     _report(container.name, errors, veth)
-    if any(is_internal(record.hostname) for record in before ^ registered()):
+    added_or_removed = before ^ registered()
+    if any(is_internal(record.hostname) for record in added_or_removed):
         runner.pump()  # allow rules and published ports must follow before the container's first packets
 
 
 def add_name(nameserver: Nameserver, record: DnsRecord, is_ready: bool) -> bool:
     """Add one name, and return whether it is new. Raises UserError."""
     hostname, before = record.hostname, nameserver.generation
-    if not is_ready and hostname == when_ready(hostname):  # a user may have added the prefix already
+    if not is_ready and hostname == when_ready(hostname):  # unless a user has added ``_unhealthy`` already
         hostname = unready_form(complete_inside(hostname, nameserver.domain))
     nameserver.add(record.holder, hostname, record.address, now())
     return nameserver.generation != before

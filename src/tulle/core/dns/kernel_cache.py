@@ -7,6 +7,14 @@ When a DNS record changes, or a container's view (the names that it may resolve)
 on it are *invalidated* (``names.visible.Basis``). They are deleted within the call that makes the change, and
 so before the daemon confirms the change. A moment later they are *renewed*: computed and stored again.
 Queries in between reach the daemon.
+
+A *question* (``CacheKey``) is a name and a record type that one client has queried. Each question in
+``_known`` is in one of three states:
+
+    State       In the set       Its queries are answered by
+    stored      ``_stored``      the kernel
+    outdated    ``_outdated``    the daemon, until the renewal
+    uncached    neither          the daemon, because the answer cannot be cached, as for a missing name
 """
 
 import asyncio
@@ -36,9 +44,10 @@ RENEWAL_DELAY = 0.05
 """Seconds for which a renewal waits for further changes. A crash meanwhile leaves those answers out."""
 RETRY_DELAY = 1.0
 """Seconds until another renewal, if a new daemon cannot answer a question yet."""
-IDLE_SECONDS, EVICTION_PAUSE = 60, 10.0
-"""A full cache evicts the answers that were unused for ``IDLE_SECONDS``. An eviction reads the whole map,
-so at least ``EVICTION_PAUSE`` seconds lie between two."""
+IDLE_SECONDS = 60
+"""A full cache evicts the answers that were unused for this long."""
+EVICTION_PAUSE = 10.0
+"""The minimum seconds between two evictions, because each reads the whole map."""
 _RENEWALS_PER_TURN = 50
 """The renewals before yielding to the event loop. They take about 2 ms."""
 
@@ -55,7 +64,7 @@ class KernelCache:
     ) -> None:
         self._maps, self._answers, self._names, self._locate = maps, answers, names, locate
         self._known: dict[CacheKey, Basis] = {}
-        """All remembered questions, even those whose names have no address at the moment."""
+        """All remembered questions, each with its ``Basis``: what its answer depends on."""
         # Indexes of ``_known``: by the DNS labels that an answer depends on, and by the client's address.
         self._by_label = defaultdict[bytes, set[CacheKey]](set)
         self._by_client = defaultdict[bytes, set[CacheKey]](set)
@@ -75,7 +84,7 @@ class KernelCache:
         """
         self._names.directory.watchers.append(self)
         self._answers.view_listeners.append(self._view_changed)
-        self._stored.update(self._maps().idle_seconds())
+        self._stored.update(self._maps().idle_seconds().keys())  # all questions of the previous daemon
         for key in list(self._stored):
             self._renew(key)
         self._maps().send_heartbeat()
@@ -101,11 +110,13 @@ class KernelCache:
 
     def records_changed(self, address: int, names: Iterable[bytes]) -> None:
         labels = {label for name in names for label in leading_labels(name)} if self._known else ()
+        # An answer is affected if it depends on a changed name, and its client can reach the address.
         if keys := [key for label in labels for key in self._by_label.get(label, ())]:
             changed = IPv4Address(address)
             self._invalidate(key for key in keys if self._known[key].reaches(changed))
 
     def ipv6_changed(self) -> None:
+        """Invalidate the AAAA answers in which a container has gained or lost IPv6."""
         has_ipv6 = self._names.has_ipv6
         of_ipv6 = ((key, basis) for key, basis in self._known.items() if key.rtype == AAAA)
         self._invalidate(
@@ -113,9 +124,11 @@ class KernelCache:
         )
 
     def preference_changed(self) -> None:
+        """Hosts have failed or were drained, or are back, which can change any answer."""
         self._invalidate(self._known)
 
     def _view_changed(self, client: bytes | None) -> None:
+        """Invalidate the answers of the client with this packed address; None: of all clients."""
         self._invalidate(self._known if client is None else self._by_client.get(client, ()))
 
     def endpoint_changed(self, change: Change) -> None:
@@ -124,16 +137,18 @@ class KernelCache:
         The renewal then forgets the questions whose client is gone.
         """
         before, after = change.before, change.after
-        if before is None or (after and (after.index, after.addresses) == (before.index, before.addresses)):
+        if before is None:  # a new endpoint has no answers yet
+            return
+        if after is not None and (after.index, after.addresses) == (before.index, before.addresses):
             return
         for address in before.addresses:
             self._view_changed(address.ip.packed)
 
     def _invalidate(self, keys: Iterable[CacheKey]) -> None:
-        if fresh := set(keys) - self._outdated:
-            self._outdated |= fresh
+        if newly_outdated := set(keys) - self._outdated:
+            self._outdated |= newly_outdated
             self.renewal.request()
-            for key in fresh:
+            for key in newly_outdated:
                 self._delete(key)
 
     def _delete(self, key: CacheKey) -> None:
@@ -144,6 +159,7 @@ class KernelCache:
     # -- renewal
 
     async def _renew_outdated(self) -> float | None:
+        """Returns the seconds until a retry if some questions remain outdated, else None."""
         for number, key in enumerate(list(self._outdated), 1):
             if key in self._outdated:
                 self._renew(key)
@@ -155,7 +171,7 @@ class KernelCache:
         """Store the current answer to a question, or delete the old answer if the kernel cannot give it."""
         self._forget(key)
         endpoint = self._locate(IPv4Address(key.client))
-        if endpoint is None or endpoint.index != key.ifindex:
+        if endpoint is None or endpoint.index != key.ifindex:  # the client is gone
             self._delete(key)
             return
         basis = self._known[key] = self._answers.basis(key.name, key.client)
@@ -163,12 +179,16 @@ class KernelCache:
         for label in basis.labels:
             self._by_label[label].add(key)
         reply = self._answers.answer_udp(key.query, key.client)
-        if reply is Verdict.WAIT:
+        if reply is Verdict.WAIT:  # a new daemon does not know the answer yet
             self._outdated.add(key)
-        if not (isinstance(reply, bytes) and basis.is_repeatable and self._store(key, reply, basis)):
+        was_stored = False
+        if isinstance(reply, bytes) and basis.is_repeatable:
+            was_stored = self._store(key, reply, basis)
+        if not was_stored:
             self._delete(key)
 
     def _store(self, key: CacheKey, reply: bytes, basis: Basis) -> bool:
+        """Write an answer to the kernel, and return whether that has succeeded."""
         try:
             if not self._maps().store(key, reply, basis.addresses):
                 return False
@@ -187,10 +207,11 @@ class KernelCache:
                 _discard(self._by_label, label, key)
 
     def _make_room(self) -> bool:
-        """Whether another question fits. Answers that are in use are never evicted."""
+        """Evict idle questions if the cache is full, and return whether another question fits."""
         if len(self._known) >= MAX_ANSWERS and time.monotonic() >= self._evicted_at + EVICTION_PAUSE:
             self._evicted_at, idle = time.monotonic(), self._maps().idle_seconds()
-            for key in [key for key in self._known if idle.get(key, IDLE_SECONDS) >= IDLE_SECONDS]:
+            unused = [key for key in self._known if key not in idle or idle[key] >= IDLE_SECONDS]
+            for key in unused:
                 self._forget(key)
                 self._delete(key)
         return len(self._known) < MAX_ANSWERS

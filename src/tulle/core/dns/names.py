@@ -2,6 +2,9 @@
 
 These are the names of attached containers and of the exposed host, and the names from ``tulle dns add``. The
 module ``container_names`` writes the DNS records. The parameter ``container`` is a holder's ident.
+
+A container's *default name* is derived from its name in the engine. While a container is not *ready*, its
+names are registered with the prefix ``_unhealthy``, so that clients prefer other containers.
 """
 
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
@@ -25,9 +28,9 @@ from tulle.resources.channel import PublishedPort
 from tulle.resources.containers.dns_records import DnsRecord
 from tulle.resources.port_claims import name_of
 
-_WORK, _GIVE_NAME = "default name", "rename it, or give it a name with `tulle dns add`"
-"""The key in ``failures``, and the remedy, for a container that gets no DNS name."""
-_KIND, _KEY = "daemon", "names-off"
+_WORK = "default name"  # the key in ``failures`` for a container that gets no DNS name
+_GIVE_NAME = "rename it, or give it a name with `tulle dns add`"
+_KIND, _KEY = "daemon", "names-off"  # of the stored ``names_record``
 
 
 def names_record(off: bool) -> Record:
@@ -50,7 +53,8 @@ def learn_from_others(node: Node, others_named: bool) -> None:
         return
     node.names.snapshot.is_enabled = True
     owners = frozenset() if node.ipam is None else node.ipam.ring.owners
-    if others_named or node.mesh.config.known_peers or owners - {node.mesh.self_name}:
+    others_own_addresses = bool(owners - {node.mesh.self_name})
+    if others_named or node.mesh.config.known_peers or others_own_addresses:
         node.names.learn(now())
 
 
@@ -104,13 +108,12 @@ class Names:
         Raises UserError.
         """
         nameserver = self.nameserver
-        new = [
-            address
-            for address in addresses
-            if add_name(
-                nameserver, DnsRecord(container, hostname, address), self._is_ready(container, address)
-            )
-        ]
+        new = []
+        for address in addresses:
+            record = DnsRecord(container, hostname, address)
+            is_new = add_name(nameserver, record, self._is_ready(container, address))
+            if is_new:
+                new.append(address)
         self.unnamed.pop(container, None)
         failures.resolved(_WORK, of=container)
         if new:
@@ -123,15 +126,17 @@ class Names:
             listener(container)
 
     def _remove(self, container: str | None, hostname: str | None, address: IPv4Address | None) -> int:
-        for changed in self.holders() if container is None else [container]:
-            self._changed(changed)
+        """Remove the matching names, and return their number. An argument of None matches all."""
+        affected = self.holders() if container is None else [container]
+        for holder in affected:
+            self._changed(holder)
         return remove_names(self.nameserver, container, hostname, address)
 
     async def remove(self, request: NameRequest) -> int:
         """Remove the matching names of this host; returns their number. Raises UserError, or StorageError."""
         if self._runner.node.names is None:
             return 0
-        wanted: Sequence[IPv4Address | None] = request.addresses or (None,)
+        wanted: Sequence[IPv4Address | None] = request.addresses or (None,)  # None: at any address
         removed = sum(self._remove(request.container, request.hostname, address) for address in wanted)
         await self._runner.saved()
         return removed
@@ -142,19 +147,24 @@ class Names:
         Two prefixes are special, unless the whole name is registered. ``tasks.web`` also includes the
         containers of ``web`` that are not ready, and ``nearest.web`` prefers this host's containers.
         """
-        found = self._best_addresses(name)
-        prefix, _, service = name.partition(".")
-        if not found and service and prefix.lower() == "tasks":
-            return sorted(set().union(*self._ready_then_unready(service)))
-        if found or not (plain := without_nearest(name)):
+        if found := self._best_addresses(name):
             return found
-        found, directory = self._best_addresses(plain), self.nameserver.directory
-        records = [key for address in found for key in directory.at(int(address))]
-        return list(prefer_host(found, records, self.nameserver.peer))
+        prefix, _, service = name.partition(".")
+        if service and prefix.lower() == "tasks":
+            ready, unready = self._ready_then_unready(service)
+            return sorted({*ready, *unready})
+        if plain := without_nearest(name):
+            candidates, directory = self._best_addresses(plain), self.nameserver.directory
+            records = [key for address in candidates for key in directory.at(int(address))]
+            return list(prefer_host(candidates, records, self.nameserver.peer))
+        return []
 
     def _best_addresses(self, name: str) -> list[IPv4Address]:
         """The addresses of a name's ready containers; if there are none, of those that are not ready."""
-        return list(next(filter(None, self._ready_then_unready(name)), ()))
+        for addresses in self._ready_then_unready(name):
+            if addresses:
+                return list(addresses)
+        return []
 
     def _ready_then_unready(self, name: str) -> Iterator[Sequence[IPv4Address]]:
         yield self.nameserver.lookup(name)
@@ -171,7 +181,11 @@ class Names:
         if nameserver is None or last is None:
             return None
         known = (entry.key for entry in (*nameserver.entries(), *nameserver.absent.entries()))
-        of_holder = (key.hostname for key in known if key[1:] == last[1:])  # equal except for the name
+        of_holder = (
+            key.hostname
+            for key in known
+            if (key.origin, key.container, key.address) == (last.origin, last.container, last.address)
+        )
         hostnames = resolvable(of_holder) or [last.hostname]
         names = dict.fromkeys(short_name(name, zone.lstrip(".") or self.domain) for name in hostnames)
         return f"the container {' or '.join(names)}", self._runner.node.mesh.label(last.origin)
@@ -209,17 +223,19 @@ class Names:
         """The ports of a container to which published ports forward, each with "tcp" or "udp"."""
         node, records = self._runner.node, self.records_of(container)
         names = {name.lower() for name, _ in records}
-        return {
+        of_container_records = {
             (port.protocol, backend.target)
             for address in {int(address) for _, address in records}
             for endpoint in node.containers.endpoints.at(address)
             if (endpoint.origin, endpoint.holder) == (node.hosts.me, container)
             for port, backend in endpoint.ports.items()
-        } | {
+        }
+        of_settings = {  # from `tulle port add`, which selects containers by name
             (setting.protocol, setting.target)
             for setting in node.settings.of_kind(PublishedPort)
             if f"{name_of(setting)}.{self.domain}" in names
         }
+        return of_container_records | of_settings
 
     def container_gone(self, container: str) -> None:
         self.unnamed.pop(container, None)

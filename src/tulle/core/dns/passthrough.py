@@ -51,7 +51,8 @@ class Passthrough:
         self.cleanup.request()
         names.directory.name_listeners.append(self._name_changed)
         views.listeners.append(self._view_changed)
-        views.start_listeners.append(redirects.use_filter(suffix_filter, views.may_pass_through).set)
+        containers_known = redirects.use_filter(suffix_filter, views.may_pass_through)
+        views.start_listeners.append(containers_known.set)
 
     def close(self) -> None:
         self._names.directory.name_listeners.remove(self._name_changed)

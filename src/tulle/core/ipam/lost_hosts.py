@@ -56,7 +56,7 @@ async def remove_lost_hosts(node: Node, addresses: Addresses, seconds: float, fo
             host.reason = "not unreachable for long enough"
         elif doubt := await _may_be_running(node, peer):
             host.reason = doubt
-        elif _unreachable_for(node).get(peer, 0.0) < unreachable:
+        elif _unreachable_for(node).get(peer, 0.0) < unreachable:  # the time was reset during the probe
             host.reason = "it has returned, or was removed, during the check"
         else:
             host.tokens, host.containers = addresses.tokens_of(peer), addresses.containers_of(peer)
@@ -68,7 +68,9 @@ async def remove_lost_hosts(node: Node, addresses: Addresses, seconds: float, fo
     if force:
         await addresses.saved()
     return LostHosts(
-        force, [host for host in hosts if not host.reason], [host for host in hosts if host.reason]
+        removed=force,
+        hosts=[host for host in hosts if not host.reason],
+        kept=[host for host in hosts if host.reason],
     )
 
 
@@ -85,7 +87,10 @@ async def _may_be_running(node: Node, peer: PeerName) -> str:
         return "its address is not known here; check that it is off, and remove it by name"
     # If a reachable host has the address now, a response from there would say nothing about this host.
     was_replaced = any(hosts[other].address == address for other in hosts.others())
-    return "" if was_replaced or await probe(address) is PortState.SILENT else "its machine still responds"
+    if was_replaced:
+        return ""
+    state = await probe(address)
+    return "" if state is PortState.SILENT else "its machine still responds"
 
 
 def _unreachable_for(node: Node) -> dict[PeerName, float]:

@@ -57,7 +57,8 @@ class Advertiser:
         if ident == EXPOSED_HOST:
             self._advertise(ident, None, map(has_shared_address, held))
         elif ON in ident and networks is not None:
-            network = networks.live.get(ident.rpartition(ON)[2])
+            _, _, network_id = ident.rpartition(ON)
+            network = networks.live.get(network_id)
             self._advertise(ident, None, self._chosen(network, held) if network is not None else ())
 
     def routes_changed(self, routes: Iterable[IPv4Network]) -> None:
@@ -70,9 +71,11 @@ class Advertiser:
 
     def _advertise(self, source: str, used: Network | None, facts: Iterable[Fact]) -> None:
         """Replace the facts of a source, and gossip any change. ``used``: its network, if any."""
-        if self._runner.node.networks is not None and self._runner.node.networks.advertise(
-            source, used, facts
-        ):
+        networks = self._runner.node.networks
+        if networks is None:
+            return
+        has_changed = networks.advertise(source, used, facts)
+        if has_changed:
             self._runner.pump_soon()
 
     def _facts(self, endpoint: Endpoint) -> Iterator[Fact]:

@@ -58,6 +58,7 @@ class AntiSpoofing:
         if not isinstance(path, KernelPath):
             return
         containers = {endpoint.container for endpoint in change.endpoints if not endpoint.network.isolated}
+        # All endpoints in the same network namespaces. ``index`` is 0 for an endpoint without a veth.
         siblings = [endpoint for container in containers for endpoint in self._endpoints.beside(container)]
         on_shared = {
             endpoint.veth: endpoint
@@ -82,7 +83,9 @@ class AntiSpoofing:
         """Remove host-side veths that no longer exist from the kernel's checks."""
         path = self._path()
         if isinstance(path, KernelPath):
-            guarded = path.container_maps.guard.ifindexes()  # first, or a new veth could look gone
+            # Read the checks before the interfaces. Otherwise, a veth that is created in between would be in
+            # ``guarded`` but not in ``existing``, and would lose its checks.
+            guarded = path.container_maps.guard.ifindexes()
             existing = await asyncio.to_thread(socket.if_nameindex)
             gone = guarded.difference(index for index, _ in existing)
             path.container_maps.guard.forget(gone)

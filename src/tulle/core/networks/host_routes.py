@@ -29,8 +29,10 @@ from tulle.networks.subnets import private_part
 from tulle.node.node import Node
 from tulle.problems import Code, Problem, limited
 
-INTERVAL, PAUSE = 30.0, 1.0
-"""The maximum and the minimum seconds between two checks of this host's routes."""
+INTERVAL = 30.0
+"""Seconds between two checks of this host's routes, if the kernel reports no change."""
+PAUSE = 1.0
+"""The minimum seconds between two checks."""
 
 _SUBNET_LENGTHS = range(8, 32)
 """The prefix lengths of real subnets. Shorter prefixes are a VPN's halves of the default route."""
@@ -58,8 +60,9 @@ class HostRoutes:
         self._bridge = bridge
         self._advertiser = advertiser
         self._own_routes: frozenset[IPv4Network] = frozenset()
+        """The private subnets that this host has routes to, directly or through a router."""
         self._attached: list[route_conflicts.HostRoute] = []
-        """The subnets of this host's own links and bridges."""
+        """The routes without a router: the subnets of this host's own links and bridges."""
         self.problem: str | None = None
         """A warning about a route of this host into the range of the containers."""
         self.is_explained: Callable[[route_conflicts.HostRoute], bool] = lambda route: False
@@ -95,12 +98,13 @@ class HostRoutes:
             return
         channel = self._node.networks
         taken = to_reserve(channel.subnets, channel.hosts.routes(), self._own_routes) - set(self._reusable)
-        # A subnet that overlaps one of this host's routes normally gets no marker. But Docker ignores routes
-        # through a router. So the subnet of a tulle network gets a marker unless it overlaps a directly
-        # attached subnet.
-        network_markers = markers(taken & channel.subnets, (route.network for route in self._attached))
+        # ``markers`` skips the subnets that overlap ``own``, where a marker could hide an address in use.
+        usual_markers = markers(taken, own=self._own_routes)
+        # Docker ignores routes through a router, and so could still choose a skipped subnet. If that is the
+        # subnet of a tulle network, it gets a marker anyway, unless it overlaps a directly attached subnet.
+        network_markers = markers(taken & channel.subnets, own=(route.network for route in self._attached))
         try:
-            reserve(bridge_index(self._bridge), markers(taken, self._own_routes) | network_markers)
+            reserve(bridge_index(self._bridge), usual_markers | network_markers)
         except (UserError, KernelRefused) as error:
             effect = "Docker may choose subnets that other hosts use"
             failures.report("reserved subnets", Code.REPAIR_FAILED, effect, error)

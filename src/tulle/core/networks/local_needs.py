@@ -17,7 +17,7 @@ class LocalNeeds:
     """The state of each network in one runtime. ``keep`` saves a record soon.
 
     A network is *needed* while it has containers in the runtime. Afterwards it is *vacated*, until a user
-    removes it from the runtime.
+    removes it from the runtime. A network is *pruned* if a host has removed it only because it seemed unused.
     """
 
     def __init__(
@@ -55,8 +55,10 @@ class LocalNeeds:
         """Set the networks of all the runtime's containers, and restore those that a prune has removed."""
         channel = self._networks.channel
         vacated = dict.fromkeys(self._states.keys() & channel.live.keys(), _VACATED)
-        self._replace(vacated | dict.fromkeys(filter(channel.live_or_pruned, network_ids), _NEEDED))
-        for network_id in self.needed - channel.live.keys():
+        needed = dict.fromkeys(filter(channel.live_or_pruned, network_ids), _NEEDED)
+        self._replace(vacated | needed)  # ``needed`` takes precedence
+        pruned = self.needed - channel.live.keys()
+        for network_id in pruned:
             self._networks.restore(network_id)
 
     def advertise(self) -> None:

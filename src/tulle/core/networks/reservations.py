@@ -8,7 +8,8 @@ If a network has no other address, the oldest reservation is reused. *Superseded
 replica has had another address since.
 
 Other hosts learn nothing of reservations. They cannot allocate a reserved address, because this host's IPAM
-keeps its *stand-in*, the address in the cluster's range that it maps to (``networks.address_choice``).
+keeps its *stand-in*: the address in the cluster's range that a host must own to allocate the reserved
+address (``networks.address_choice``). On the shared network, each address is its own stand-in.
 
 This table is only in memory. Docker's driver stores the replicas, and refills the table at the start.
 """
@@ -50,6 +51,7 @@ class Reservations:
             stand_in = _stand_in(allocator, network, IPv4Address(address))
             if stand_in is not None:
                 self._stand_ins[stand_in] += 1
+                # IPAM uses a reserved address when no other is free; a firm one only on explicit request.
                 allocator.owned.reserve(stand_in, is_firm=network.isolated)
         self._uses.setdefault(network.id, {})[address] = _Use(replica, stand_in)
 
@@ -81,20 +83,30 @@ class Reservations:
     def latest(self, network_id: str) -> set[int]:
         """The last address of each replica."""
         uses = self._uses.get(network_id, {})
-        return set({use.replica: address for address, use in uses.items() if use.replica}.values())
+        # ``uses`` is oldest first, so each replica's last address overwrites its earlier addresses.
+        by_replica = {use.replica: address for address, use in uses.items() if use.replica}
+        return set(by_replica.values())
 
     def oldest_first(self, network: Network, superseded: bool) -> list[int]:
         """Reserved addresses: with ``superseded`` the superseded ones, and otherwise the ``latest`` ones."""
         latest, uses = self.latest(network.id), self._uses.get(network.id, {})
-        return [address for address, use in uses.items() if use.replica and (address in latest) != superseded]
+        reserved = (address for address, use in uses.items() if use.replica)
+        if superseded:
+            return [address for address in reserved if address not in latest]
+        return [address for address in reserved if address in latest]
 
 
 def _stand_in(allocator: Allocator, network: Network, address: IPv4Address) -> int | None:
-    """The address in the cluster's range that a host must own to allocate this one, if any."""
+    """The address in the cluster's range that a host must own to allocate this one, if any.
+
+    Two parts of an isolated network's subnet have stand-ins. Each address in its ``Window`` maps to a single
+    address of the range. Each address in its ``Shares`` maps to a small subnet of the range, a *piece*.
+    """
     whole = allocator.config.allocation_range
     if not network.isolated:
         return int(address) if address in whole else None
     if (window := Window.of(network, whole)).contains(address):
         return int(window.in_ring(address))
     piece = Shares.of(network, whole).piece(address)
-    return int(piece.network_address) if piece is not None else None  # a share needs its whole piece
+    # Another host would need the whole piece, so it suffices to keep the piece's first address.
+    return int(piece.network_address) if piece is not None else None

@@ -67,9 +67,9 @@ class Links:
         self._open: dict[LinkId, _Link] = {}
         self._closing: set[_Link] = set()  # have sent their final message, and are reset after CLOSE_DELAY
         self._any_lost = asyncio.Event()  # wakes ``closed`` when a connection has ended
-        self._dials: set[asyncio.Task[None]] = set()
+        self._dials: set[asyncio.Task[None]] = set()  # all running dials
         self._connecting: dict[Address, asyncio.Task[None]] = {}  # the dials whose socket is not open yet
-        self._may_dial = asyncio.Event()
+        self._may_dial = asyncio.Event()  # cleared by ``pause_dials``
         self._may_dial.set()
         self._server: asyncio.Server | None = None
 
@@ -80,7 +80,7 @@ class Links:
             listener = bound_socket(socket.SOCK_STREAM, host, port)
             listener.setsockopt(socket.IPPROTO_TCP, socket.TCP_MAXSEG, MSS)
             self._server = await loop.create_server(
-                lambda: _Link(self, self.next_number(), None), sock=listener
+                lambda: _Link(self, self.next_number(), target=None), sock=listener
             )
         except OSError as error:
             raise UserError(_cannot_listen(error, host, port), 409) from error
@@ -130,6 +130,7 @@ class Links:
                 try:
                     sock = await _connect(target)
                 finally:
+                    # A later ``dial`` of this target may have cancelled this task, and taken its entry.
                     if self._connecting.get(target) is asyncio.current_task():
                         del self._connecting[target]
                 await loop.create_connection(lambda: _Link(self, self.next_number(), target), sock=sock)
@@ -204,7 +205,7 @@ class _Link(asyncio.Protocol):
         self._links = links
         self._transport: asyncio.Transport | None = None
         self._paused = False
-        self._next_check_at = 0.0
+        self._next_check_at = 0.0  # see ``is_unacknowledged``
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast(asyncio.Transport, transport)
@@ -215,6 +216,7 @@ class _Link(asyncio.Protocol):
             self._links.failed_immediately(self)
             self.drop()
             return
+        # The last file descriptors are kept for the daemon's own needs, so that clients cannot use them up.
         if self.target is None and in_reserve(sock.fileno()):
             log.error("a connection from %s is refused: this process has too many open files", remote[0])
             self.drop()

@@ -16,9 +16,12 @@ from tulle.problems import Code, Problem
 log = logging.getLogger(__name__)
 
 CHECK_INTERVAL = 5.0
-SLOW_WRITE, SLOW_WRITES, SLOW_FOR = 0.5, 3, 60.0
-"""``status`` reports a slow disk if the last ``SLOW_WRITES`` writes each took ``SLOW_WRITE`` seconds or
-more. The report ends ``SLOW_FOR`` seconds after the last write."""
+SLOW_WRITE = 0.5
+"""A write is slow if it takes at least this many seconds."""
+SLOW_WRITES = 3
+"""``status`` reports a slow disk after this many consecutive slow writes."""
+SLOW_FOR = 60.0
+"""Seconds after the last write at which that report ends."""
 
 
 class DiskWriter:

@@ -17,10 +17,10 @@ from tulle.host.concurrency.waiting import wait_until
 from tulle.mesh.peername import PeerName
 from tulle.node.rpc_channel import RpcRequest
 
-TIMEOUT = 3.0
+TIMEOUT = 3.0  # seconds for which a caller waits by default
 MAX_SECONDS = 10.0
-GOSSIP_WAIT, _PAUSE = 2.0, 0.02
-"""The seconds for which ``await_gossip`` waits, and the seconds between its checks."""
+GOSSIP_WAIT = 2.0  # seconds for which ``await_gossip`` waits
+_PAUSE = 0.02  # seconds between its checks
 
 
 class Subject[Request, Response](msgspec.Struct, frozen=True):

@@ -4,6 +4,10 @@ returns.
 Everything runs in one event loop. Every call of the node must be followed by ``pump``. ``pump`` executes the
 node's events until there are no more, and then sets one timer to the node's next deadline. Input that
 arrives in large numbers, such as frames and messages of peers, uses ``pump_soon``, which pumps once for all.
+
+To collect events, the node normally polls all its parts, such as the mesh, IPAM and the nameserver. But most
+input concerns only the transports. Its handlers pass ``called=False``, which means that no other part was
+called, so that the node can skip those parts.
 """
 
 import asyncio
@@ -96,12 +100,11 @@ class NodeRunner:
         self.tickets = Tickets(self._cancel_request, self.pump)  # requests that wait for the node's response
         self._subscribers: dict[type, list[Callable[[Any], object]]] = {}
         self._timer: asyncio.TimerHandle | None = None  # calls ``_tick`` at the node's next deadline
-        self._timer_set_at = 0.0
+        self._timer_set_at = 0.0  # to tell how long ``_tick`` has waited for a CPU
         self._path_use = PathUse(lambda: kernel.path)  # polls with which hosts containers exchange traffic
         self._scheduled_pump: asyncio.Handle | None = None  # set by ``pump_soon``, until the pump runs
         self._called = True
-        """Whether any part of the node may have been called since the last ``_collect``. If only frames have
-        arrived (``called=False``), the node asks just its transports for events, which is cheaper."""
+        """Whether a part other than the transports may have been called since the last ``_collect``."""
         self._pumping = False  # a handler that calls ``pump`` leaves the work to the running loop
         self._closed = False
         self._tasks = Tasks()
@@ -120,7 +123,7 @@ class NodeRunner:
             UseRelays: lambda event: kernel.use_relays(event.tables),
             ForgetPathMtus: lambda _: kernel.forget_path_mtus(),
             HostsBack: lambda event: kernel.reannouncer.hosts_are_back(event.since),
-            **dict.fromkeys(Announced.__constraints__, self._notify),
+            **dict.fromkeys(Announced.__constraints__, self._notify),  # each type that ``Announced`` lists
             Done: lambda response: self.tickets.done(response.ticket, response.result),
             Failed: lambda response: self.tickets.failed(response.ticket, response.error),
             Log: lambda event: log.log(LEVELS[event.level], "%s", event.text),
@@ -145,7 +148,7 @@ class NodeRunner:
     def pump_soon(self, *, called: bool = True) -> None:
         """``pump`` in the next turn of the event loop, so that changes share one disk write and one gossip.
 
-        ``called``: see ``_called``.
+        ``called``: False if only the transports can have new events.
         """
         self._called |= called
         if self._scheduled_pump is None and not self._pumping and not self._closed:
@@ -188,16 +191,24 @@ class NodeRunner:
         A change of the cluster settings is staged until it is on disk. It has taken effect if this returns,
         and is dropped if it raises.
         """
-        staged = self.node.settings.staged[-1] if self.node.settings.staged else None
-        self.pump()
-        for _ in range(2):  # the batch that is being written, and the next one
-            batch = self.node.current_write
-            while self._disk is not None and batch is not None and self.node.current_write == batch:
-                await self._disk.next()
-        if staged is not None and staged.error is not None:
-            raise staged.error
-        if staged is None or not staged.is_saved:  # a saved change has taken effect, whatever failed later
-            self.node.raise_unsaved()
+        staged = self.node.settings.staged[-1] if self.node.settings.staged else None  # the latest changes
+        self.pump()  # starts a write, unless one is in progress
+        await self._finish_current_write()
+        await self._finish_current_write()  # the next write has the records that were queued meanwhile
+        if staged is not None:
+            if staged.error is not None:
+                raise staged.error
+            if staged.is_saved:
+                return  # the change has taken effect, even if a later write has failed
+        self.node.raise_unsaved()
+
+    async def _finish_current_write(self) -> None:
+        """Wait for the disk write that is in progress, if any."""
+        write = self.node.current_write
+        if self._disk is None or write is None:
+            return
+        while self.node.current_write == write:
+            await self._disk.next()
 
     def spawn(self, work: Coroutine[Any, Any, None]) -> None:
         """Run ``work`` in the background, and log its errors."""
@@ -205,7 +216,8 @@ class NodeRunner:
 
     async def close(self) -> None:
         """Write all records, and stop the timer, background tasks and connections."""
-        if self._kernel.remove_on_close or (self.node.ipam is not None and self.node.ipam.leaving):
+        gives_up_addresses = self.node.ipam is not None and self.node.ipam.leaving
+        if self._kernel.remove_on_close or gives_up_addresses:
             await self._leave()
         if self.node.names is not None:
             self.node.names.save_others(now())
@@ -275,7 +287,8 @@ class NodeRunner:
         self.pump_soon()
 
     def link_received(self, link: LinkId, data: bytes) -> None:
-        self.pump_soon(called=self.node.received(link, data, now()))  # false for some gossip
+        must_poll_all = self.node.received(link, data, now())  # false for gossip that can wait
+        self.pump_soon(called=must_poll_all)
 
     def link_closed(self, link: LinkId, reason: str) -> None:
         self.node.mesh.closed(link, reason, now())
@@ -318,7 +331,8 @@ class NodeRunner:
         a lost one.
         """
         delay = 0.0 if self._timer is None else now().mono - self._timer.when()
-        # A deadline that had passed when the timer was set makes it late, but not for lack of CPU time.
+        # The deadline may already have passed when the timer was set. Only the delay since then is due to a
+        # lack of CPU time.
         waited_for_cpu = min(delay, now().mono - self._timer_set_at)
         self.node.delayed(waited_for_cpu, now())
         self._timer = None
@@ -335,7 +349,11 @@ class NodeRunner:
             self._timer = asyncio.get_running_loop().call_later(PAUSE_AFTER_ERROR, self._tick)
 
     def _report_counters(self) -> None:
-        """Poll what causes no event, and tell the node: traffic, a key to renew, unacknowledged TCP data."""
+        """Tell the node what can only be polled.
+
+        That is the traffic with each host, the pairs of hosts for which the sleeve has relayed, whether the
+        key for relayed traffic needs renewal, and the TCP connections whose other end has gone silent.
+        """
         self.node.sleeve.counted(self._kernel.sleeve.changed_counts(), now())
         if (traffic := self._path_use.poll(now().mono)) is not None:
             self.node.traffic_seen(traffic, now())

@@ -51,17 +51,18 @@ def credentials(options: LaunchOptions, records: Sequence[Record]) -> Credential
     UserError if a file cannot be read, or the password file is empty.
     """
     given = options.password.encode() if options.password else None
-    # These hosts need no password here. ``was_encrypted``: the state file has the cluster's membership.
+    # A host needs no password if it has a join token, is a Kubernetes node, or has a stored membership.
     if options.invitation is not None or options.kubernetes or was_encrypted(records):
         return Credentials(given)
     if given is not None and not _was_replaced(given, options, records):
         return Credentials(given)
     # The state has no membership, but may have lost it. Two markers show that the cluster is encrypted
     # nevertheless: a file outside the state directory, and a record in the state.
-    is_encrypted = safeguards.is_encrypted(options.state_dir) or any(
-        (record.kind, record.key) == (IN_STATE.kind, IN_STATE.key) for record in records
-    )
-    found = _password_file(options) if is_encrypted or not has_run(records) else None
+    has_marker_record = any((record.kind, record.key) == (IN_STATE.kind, IN_STATE.key) for record in records)
+    is_encrypted = safeguards.is_encrypted(options.state_dir) or has_marker_record
+    # A host that has run in an unauthenticated cluster ignores the password file.
+    may_use_file = is_encrypted or not has_run(records)
+    found = _password_file(options) if may_use_file else None
     if found is not None and not _was_replaced(found, options, records):
         return Credentials(found, from_file=True)
     if is_encrypted:

@@ -1,4 +1,9 @@
-"""The identity of this daemon, and its records in the state file: peer ID, UID, machine, bridge."""
+"""The identity of this daemon, and its records in the state file: peer ID, UID, machine, bridge.
+
+A *move* is a start of this host's state on another machine, such as a clone or new hardware. It is *pending*
+at first, and *completed* once the original machine has stayed away long enough. If two machines claim the
+same peer ID, these counts decide which is the copy (``mesh.moves``).
+"""
 
 import random
 from collections.abc import Iterable, Sequence
@@ -19,7 +24,7 @@ _PENDING_MOVES, _COMPLETED_MOVES = "moves", "completed-moves"
 _MACHINE_FILES = (Path("/etc/machine-id"), Path("/sys/class/dmi/id/product_uuid"))
 _BOARD_SERIAL = Path("/sys/firmware/devicetree/base/serial-number")
 """A board such as a Raspberry Pi has no DMI, and a copy of its SD card has the same machine ID."""
-_LOCALLY_ADMINISTERED, _MULTICAST = 0x02 << 40, 0x01 << 40
+_LOCALLY_ADMINISTERED, _MULTICAST = 0x02 << 40, 0x01 << 40  # flags in the first byte of a MAC address
 
 
 class Identity(msgspec.Struct, frozen=True):
@@ -85,7 +90,7 @@ def machine_record(machine: bytes) -> Record:
 
 
 def made_elsewhere(records: Iterable[tuple[str, str, bytes]], machine: bytes) -> bool:
-    """Whether another machine wrote these records."""
+    """Whether another machine wrote these records; False if either machine's digest is unknown."""
     stored = next(saved_values(records, _KIND, _MACHINE), b"")
     return bool(machine) and not machine.startswith(stored)
 
@@ -95,13 +100,17 @@ def count_moves(records: Sequence[Record], machine: bytes) -> Moves:
     pending, completed = (
         int(next(saved_values(records, _KIND, key), b"0")) for key in (_PENDING_MOVES, _COMPLETED_MOVES)
     )
-    return Moves(pending + made_elsewhere(records, machine), completed)
+    if made_elsewhere(records, machine):
+        pending += 1
+    return Moves(pending=pending, completed=completed)
 
 
 def moves_records(moves: Moves) -> list[Record]:
     """The records that store these counts; none for a host that has never moved."""
+    if not moves.pending and not moves.completed:
+        return []
     counts = {_PENDING_MOVES: moves.pending, _COMPLETED_MOVES: moves.completed}
-    return [Record(_KIND, key, str(count).encode()) for key, count in counts.items() if any(moves)]
+    return [Record(_KIND, key, str(count).encode()) for key, count in counts.items()]
 
 
 def new_uid(rng: random.Random) -> int:

@@ -90,7 +90,8 @@ def _host_names(records: Sequence[Record]) -> Iterator[Save]:
     Later releases delete the list when they start. So if both forms exist, an old release has run last, and
     its list replaces the records of today's kind.
     """
-    lists, ipv6 = [], {}
+    lists = []  # for each old list: when it was saved, its kind, and its rows
+    ipv6 = {}
     for kind, key, value in records:
         if kind == _NAMES_IPV6:
             ipv6 = dict(msgspec.json.decode(value, type=_Ipv6List))
@@ -103,7 +104,7 @@ def _host_names(records: Sequence[Record]) -> Iterator[Save]:
     if not lists:
         return
     yield from (Save(kind, key, None) for kind, key, _ in records if kind == snapshot.KIND)
-    time, kind, rows = max(lists)
+    time, kind, rows = max(lists)  # the latest
     names = defaultdict(list)
     for name, peer, container, address, version in rows:
         names[peer].append((name, container, address, version))

@@ -43,18 +43,20 @@ def restored_seeds(
     records: Sequence[Record], targets: Mapping[str, int | None], options: LaunchOptions
 ) -> list[str]:
     """The seeds among ``targets``: the saved seeds, and the new launch peers if this host joins by token."""
-    if options.kubernetes or options.plugin_v2:
+    if options.kubernetes or options.plugin_v2:  # a Kubernetes node, or Docker's managed plugin
         return []
     saved = _decoded(records, SEEDS, list[str])
     if saved is None:
         return _first_seeds(records, targets, options)
     if options.invitation is not None:
-        saved += [peer for peer in options.peers if targets.get(peer) is None]  # no saved preference: new
+        new_peers = [peer for peer in options.peers if targets.get(peer) is None]  # without a preference
+        saved += new_peers
     return [target for target in targets if target in saved]
 
 
 def _first_seeds(records: Sequence[Record], targets: Iterable[str], options: LaunchOptions) -> list[str]:
     """The seeds if none are saved, as at the first start: the launch peers, if the host joins by token."""
+    # A member of an encrypted cluster that is not given the password must have joined by token.
     has_joined_by_token = was_encrypted(records) and not options.password
     by_token = options.invitation is not None or has_joined_by_token
     return [target for target in targets if by_token and target in options.peers]
@@ -102,8 +104,9 @@ def _with_launch_peers(
     """
     is_reordered = [peer for peer in peers if peer in former] != [peer for peer in former if peer in peers]
     front = [peer for peer in peers if peer not in former or (is_reordered and peer in targets)]
-    dropped = (set(former) - set(peers)).union(front)
-    return dict.fromkeys(front) | {target: targets[target] for target in targets if target not in dropped}
+    removed = set(former) - set(peers)
+    rest = {target: targets[target] for target in targets if target not in removed and target not in front}
+    return dict.fromkeys(front) | rest  # the peers in front have no preference yet
 
 
 def _decoded[Value](records: Sequence[Record], name: tuple[str, str], kind: type[Value]) -> Value | None:

@@ -61,11 +61,17 @@ def link_report(node: Node, path: DataPath, link: LinkView, now: float) -> Conne
     statuses = node.transports.statuses(link.link, now)
     in_use = node.transports.chosen(link.link) or ""
     # The reason says why each transport that would be preferred is not in use.
-    better = takewhile(lambda attempt: attempt[0] != in_use, statuses)
+    better = takewhile(lambda name_and_status: name_and_status[0] != in_use, statuses)
     reason = "; ".join(f"{name}: {status.reason}" for name, status in better)
-    encrypted = link.encrypted and not link.both_trusted
+    encrypted = link.encrypted and not link.both_trusted  # within trusted subnets, frames are not encrypted
     shown_encrypted = encrypted if node.mesh.config.password is not None else None
-    attrs = _attributes(in_use, dict(statuses).get(in_use), encrypted, reason, _attempts(in_use, statuses))
+    attrs = _attributes(
+        name=in_use,
+        status=dict(statuses).get(in_use),
+        encrypted=encrypted,
+        reason=reason,
+        transports=_attempts(in_use, statuses),
+    )
     attrs = _with_endpoint(attrs, link.remote[0], node.datapath.wireguard.endpoint_in_use(link.peer))
     return ConnectionReport(
         address=address,
@@ -97,13 +103,15 @@ def target_reports(node: Node, now: float) -> list[ConnectionReport]:
         if link.state is not LinkState.HANDSHAKE or now < link.opened + _USUAL_HANDSHAKE
     }
     reported_as_direct_path = {view.traversal.peer for view in node.direct_paths() if view.traversal.tries}
-    waiting = [
-        view
-        for view in node.mesh.target_views()
-        if view.state in _UNCONNECTED
-        and (view.address not in reported_as_link or view.failure in _HANDSHAKE_FAILURES)
-        and (view.configured or view.peer not in reported_as_direct_path)
-    ]
+
+    def needs_row(view: TargetView) -> bool:
+        if view.state not in _UNCONNECTED:
+            return False
+        if view.address in reported_as_link and view.failure not in _HANDSHAKE_FAILURES:
+            return False
+        # A target that the user has configured is listed even if its peer has a row as a direct path.
+        return view.configured or view.peer not in reported_as_direct_path
+
     return [
         ConnectionReport(
             address=format_address(view.address) if view.address else view.target,
@@ -117,7 +125,8 @@ def target_reports(node: Node, now: float) -> list[ConnectionReport]:
             final=view.never,
             unneeded=view.unneeded,
         )
-        for view in waiting
+        for view in node.mesh.target_views()
+        if needs_row(view)
     ]
 
 
@@ -140,10 +149,11 @@ def direct_path_reports(node: Node, path: DataPath, now: float) -> list[DirectPa
 
 def _direct_path(node: Node, path: DataPath, view: DirectPathView, now: float) -> DirectPathReport:
     mesh = node.mesh
-    traversal, direct = view.traversal, view.traversal.path is Path.WORKING
+    traversal = view.traversal
+    works = traversal.path is Path.WORKING  # otherwise, the frames pass through a relay
     encrypted, retry_at = mesh.config.password is not None, traversal.retry_at
     peer = mesh.peers().get(traversal.peer)
-    short_id = peer.short_id if peer and direct else None
+    short_id = peer.short_id if peer and works else None
     attrs = _attributes(view.transport, view.status, encrypted)
     if view.endpoint is not None:
         attrs = _with_endpoint(
@@ -154,8 +164,8 @@ def _direct_path(node: Node, path: DataPath, view: DirectPathView, now: float) -
         nick_name=mesh.nickname(traversal.peer),
         state=traversal.path.value,
         address="" if view.endpoint is None else format_address(view.endpoint),
-        via="" if direct else _relay(node, traversal.peer),
-        sealed=not direct and node.encrypts_end_to_end(traversal.peer),
+        via="" if works else _relay(node, traversal.peer),
+        sealed=not works and node.encrypts_end_to_end(traversal.peer),
         reason=path_reason(node, view),
         tries=traversal.tries,
         retry_in=None if retry_at is None else max(0.0, round(retry_at - now, 1)),
@@ -209,7 +219,10 @@ def _attributes(
 
 
 def _with_endpoint(attrs: ConnectionAttrs, address: str, in_kernel: UdpAddress | None) -> ConnectionAttrs:
-    """For WireGuard, add the path MTU, and its endpoint (``in_kernel``) if that differs from ``address``."""
+    """For WireGuard, add the path MTU, and the endpoint if it is not at the peer's ``address``.
+
+    ``in_kernel`` is the endpoint to which the WireGuard device sends this peer's packets.
+    """
     if attrs.name == WireguardTransport.name and in_kernel is not None and in_kernel.ip != address:
         attrs, address = structs.replace(attrs, endpoint=format_address(in_kernel)), in_kernel.ip
     return _with_path_mtu(attrs, address)
@@ -220,7 +233,10 @@ def _with_path_mtu(attrs: ConnectionAttrs, address: str) -> ConnectionAttrs:
 
     WireGuard's probes cannot measure the path MTU, because large probes are fragmented and still arrive.
     """
-    if attrs.name != WireguardTransport.name or attrs.mtu is None or (found := path_mtu(address)) is None:
+    if attrs.name != WireguardTransport.name or attrs.mtu is None:
+        return attrs
+    found = path_mtu(address)
+    if found is None:
         return attrs
     return structs.replace(
         attrs, mtu=largest_unfragmented(attrs.mtu, found, ipv6=":" in address), path_mtu=found
@@ -232,9 +248,9 @@ def _with_fast_path(attrs: ConnectionAttrs, path: DataPath, short_id: int | None
     if short_id is None or not isinstance(path, KernelPath):
         return attrs
     obstacle = path.fast_path.obstacle(ShortId(short_id))
-    if obstacle is None:
+    if obstacle is None:  # the fast path exists only for VXLAN tunnels
         return attrs
-    return structs.replace(attrs, fast_path=not obstacle, fast_path_reason=obstacle)
+    return structs.replace(attrs, fast_path=obstacle == "", fast_path_reason=obstacle)
 
 
 def _traffic(path: DataPath, short_id: int | None) -> Traffic | None:

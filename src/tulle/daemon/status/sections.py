@@ -194,11 +194,17 @@ def host_reports(node: Node) -> list[HostReport]:
 
 
 def member_reports(members: MembersChannel | None) -> list[MemberReport]:
-    """All hosts with a key; empty in a cluster without a password."""
+    """All hosts with a key, permanent and ephemeral; empty in a cluster without a password."""
     if members is None:
         return []
     view, origins = members.view, members.commands.origins()
     outdated = view.outdated()
+    keys_by_state = {
+        "member": view.present - outdated,
+        "outdated": view.present & outdated,
+        "excluded": view.sets.known - view.sets.members - view.sets.revoked.keys(),
+        "revoked": view.sets.revoked.keys(),
+    }
     hosts = [
         MemberReport(
             name=format_name(view.hosts[key].name),
@@ -207,12 +213,7 @@ def member_reports(members: MembersChannel | None) -> list[MemberReport]:
             state=state,
             **_origin(view.hosts, origins.get(key)),
         )
-        for keys, state in (
-            (view.present - outdated, "member"),
-            (view.present & outdated, "outdated"),
-            (view.sets.known - view.sets.members - view.sets.revoked.keys(), "excluded"),
-            (view.sets.revoked.keys(), "revoked"),
-        )
+        for state, keys in keys_by_state.items()
         for key in keys
         if key in view.hosts
     ]
@@ -222,7 +223,7 @@ def member_reports(members: MembersChannel | None) -> list[MemberReport]:
             nick_name=host.nickname,
             key=fingerprint(host.lease.key),
             state="ephemeral" if host.is_active else "removing",
-            **_origin(view.hosts, Origin(host.lease.inviter, 0, invited=True)),
+            **_origin(view.hosts, Origin(by=host.lease.inviter, at=0, invited=True)),
         )
         for name, host in view.ephemeral.items()
     ]
@@ -292,17 +293,15 @@ def _unreachable(node: Node, now: float, started: float) -> list[UnreachableRepo
     reached the daemon of such a host, the host is reported as last reached at ``started``.
     """
     forwarding, wall = node.without_daemon(now), time.time()
-    away = (
-        dict.fromkeys(forwarding - node.mesh.routes.unicast_all.keys(), started)
-        | node.datapath.missed_time.last_reached()
-    )
+    only_forwarding = forwarding - node.mesh.routes.unicast_all.keys()
+    last_reached = dict.fromkeys(only_forwarding, started) | node.datapath.missed_time.last_reached()
     return [
         UnreachableReport(
             name=format_name(peer),
             last_reached=timestamp(wall - (now - reached)),
             forwarding=peer in forwarding,
         )
-        for peer, reached in sorted(away.items())
+        for peer, reached in sorted(last_reached.items())
     ]
 
 
@@ -311,7 +310,8 @@ def _awaited(node: Node, now: float, started: float) -> list[str]:
     owners = node.ipam.ring.owners if node.ipam is not None else frozenset()
     reached = node.datapath.missed_time.last_reached()
     members = node.members.view.keys.keys() if node.members is not None else frozenset()
-    away = (owners | reached.keys() | members) - {node.mesh.self_name} - node.mesh.routes.unicast_all.keys()
+    others = (owners | reached.keys() | members) - {node.mesh.self_name}
+    away = others - node.mesh.routes.unicast_all.keys()  # gossip has no route to them
     return [format_name(peer) for peer in sorted(away) if now - reached.get(peer, started) < ABSENCE]
 
 
@@ -330,8 +330,8 @@ def mac_reports(mesh: Mesh, path: DataPath) -> list[MacReport]:
     owners = mesh.short_ids
     seen = path.last_seen()
     rows = []
-    for mac, where in sorted(path.macs().items()):
-        peer = mesh.self_name if where is None else owners.get(where, UNKNOWN_PEER)
+    for mac, short_id in sorted(path.macs().items()):
+        peer = mesh.self_name if short_id is None else owners.get(short_id, UNKNOWN_PEER)
         rows.append(
             MacReport(
                 mac=mac.hex(":"),
