@@ -4,7 +4,11 @@
 host's links, because the kernel removes a veth pair when its container exits. On Docker's networks,
 ``connect`` only creates the pair, and ``moved_interfaces`` does the rest.
 
-The endpoints in one network namespace are *siblings* (``endpoints.beside``).
+The endpoints in one network namespace are *siblings* (``endpoints.beside``). To *rejoin* an endpoint is to
+connect it to the bridge again, and apply the current settings to it.
+
+A fingerprint of the settings is stored once all containers have them (``AppliedSettings``). The next daemon
+compares it with its own settings, and so learns whether the containers must be rejoined.
 """
 
 import asyncio
@@ -67,11 +71,7 @@ class Veths(EndpointRegistry):
     ) -> None:
         """Start watching the host's links, and take over the endpoints that a previous daemon created."""
         self._applied = applied or self._applied
-        # The previous daemon may have used either GSO size, depending on its transports.
-        for size in (veth.MAX_GSO_SIZE, veth.SLEEVE_GSO_SIZE):  # ``set_gso_size`` corrects it later
-            config = replace(self.config, gso_size=size)
-            if veth.fingerprint(config) == self._applied.get(INTERFACES):
-                self.config, self.up_to_date = config, True
+        self._compare_with_applied()
         self._watchers = [
             LinkWatcher(self._link_removed, self._removals_lost, only_removals=True),
             LinkWatcher(self._veth_changed, self.check, is_watched=self.endpoints.with_index),
@@ -84,11 +84,23 @@ class Veths(EndpointRegistry):
             self.put(endpoint)
         self.announcements.start()
         for endpoint in found.unbridged:  # their veth is not on the bridge
-            if await self._rejoin(endpoint) is not None:
-                self.put(endpoint)  # rejoining has failed, but the endpoint keeps its addresses
+            error = await self._rejoin(endpoint)  # lists the endpoint if it succeeds
+            if error is not None:
+                self.put(endpoint)  # list it anyway, so that it keeps its addresses
         for endpoint in self.endpoints:
             await self.moved_interfaces.identify(endpoint.veth)
         self.check()
+
+    def _compare_with_applied(self) -> None:
+        """Set ``up_to_date`` if the previous daemon has given all containers the current settings.
+
+        That daemon may have used either GSO size, depending on its transports. So its size is adopted, until
+        ``set_gso_size`` corrects it.
+        """
+        for size in (veth.MAX_GSO_SIZE, veth.SLEEVE_GSO_SIZE):
+            config = replace(self.config, gso_size=size)
+            if veth.fingerprint(config) == self._applied.get(INTERFACES):
+                self.config, self.up_to_date = config, True
 
     def stop(self) -> None:
         """Stop watching. Containers stay attached."""
@@ -134,12 +146,12 @@ class Veths(EndpointRegistry):
         try:
             made = await veth.attach(container, addresses, self.config, wiring, known)
         except BaseException:
-            if known is not None:  # list the new addresses as in use, because it may have them already
+            if known is not None:  # the container may have got the new addresses, so list them as in use
                 possible = tuple(dict.fromkeys([*known.addresses, *addresses]))
                 self.put(replace(known, addresses=possible))
             raise
         self.put(made)
-        if made.engine.routed and made.ipv6 and known is None:
+        if made.engine.routed and made.ipv6 and known is None:  # CNI or Podman may yet turn IPv6 off
             self.check_ipv6_later(made.veth)
         # If the container has just exited, the kernel's notification may have come before the ``put``.
         if not interfaces.is_there(made.veth, made.index):
@@ -185,10 +197,12 @@ class Veths(EndpointRegistry):
         async with self.locked(veth_name) as endpoint:
             if endpoint is None or veth_name in self.config.without_ipv6:
                 return
-            kept = filter(self.endpoints.at, self.config.without_ipv6)  # drops the veths that are gone
-            self.config = replace(self.config, without_ipv6=frozenset((*kept, veth_name)))
+            still_existing = (name for name in self.config.without_ipv6 if self.endpoints.at(name))
+            self.config = replace(self.config, without_ipv6=frozenset((*still_existing, veth_name)))
             endpoint = replace(endpoint, ipv6=False)
-            self.put(endpoint)  # before the interface changes, because its DNS names are being registered
+            # Publish this before the interface changes: the container's DNS names are being registered, and
+            # must not get IPv6 addresses.
+            self.put(endpoint)
             if endpoint.engine.moves_interface:
                 await self.moved_interfaces.complete(veth_name)
             else:
@@ -229,7 +243,7 @@ class Veths(EndpointRegistry):
         request = partial(netlink.set_link, gso_max_size=size)
         veths = [endpoint.veth for endpoint in self.endpoints if not endpoint.engine.moves_interface]
         await self.each(veths, lambda endpoint: self.send_inside(endpoint, request))
-        if was_applied:
+        if was_applied:  # otherwise some containers still lack other settings
             self._applied.put(INTERFACES, veth.fingerprint(self.config))
 
     async def rejoin(self) -> list[UserError | OSError]:
@@ -263,14 +277,15 @@ class Veths(EndpointRegistry):
             request = netlink.set_named_link(endpoint.veth, mtu=self.config.mtu, master=bridge, up=True)
             await asyncio.to_thread(veth.send, [request])
             self.put(endpoint)
-            if Phase.of(endpoint) is not Phase.UNASSIGNED:
+            if Phase.of(endpoint) is not Phase.UNASSIGNED:  # Docker has said which container gets it
                 self.tasks.spawn(self.moved_interfaces.complete(endpoint.veth))
             return
         wiring = Wiring(endpoint.network, multicast_route=False)
         try:
             await uncancelled(self._connect(endpoint.container, [], wiring, endpoint))
         except UserError as error:
-            if not netns_lookup.means_gone(error):  # ignoring it would cost a running container its addresses
+            # Only an exited container may be skipped. A running one must stay listed, to keep its addresses.
+            if not netns_lookup.means_gone(error):
                 raise
 
     async def in_containers(self) -> set[str]:
@@ -294,12 +309,12 @@ class Veths(EndpointRegistry):
 
     def _veth_changed(self, event: LinkEvent) -> None:
         match event:
-            case LinkChanged(link) if link.has_carrier and (
-                endpoint := self.endpoints.with_index(link.index)
-            ):
-                self.moved_interfaces.link_is_up(endpoint, link.up_count)
-            case FilterChanged(index, is_added=False) if endpoint := self.endpoints.with_index(index):
-                self.report_interference(endpoint)
+            case LinkChanged(link) if link.has_carrier:
+                if endpoint := self.endpoints.with_index(link.index):
+                    self.moved_interfaces.link_is_up(endpoint, link.up_count)
+            case FilterChanged(index, is_added=False):  # a tc filter, such as an eBPF program, was removed
+                if endpoint := self.endpoints.with_index(index):
+                    self.report_interference(endpoint)
 
 
 def _links() -> list[Link]:

@@ -46,8 +46,10 @@ class DefaultRoutes:
         self._rechecks.request(self._check, veth)
 
     async def _check(self, veth: str) -> None:
-        if veth not in self._namespace_of and not self._watch(veth):
-            return
+        if veth not in self._namespace_of:
+            is_in_container = self._watch(veth)
+            if not is_in_container:
+                return
         endpoint = self._endpoints.at(veth)
         try:
             if endpoint is not None:

@@ -2,6 +2,9 @@
 
 This module keeps its state only in the kernel. Every global IPv4 address on the bridge is *exposed*, which
 leaves out the DNS server's address. The label of an address says whether masquerading and forwarding are off.
+
+An address that another process has added gets firewall rules too. But only the addresses from ``expose`` or
+from a previous daemon are *wanted*: the reconciler restores them if they are removed.
 """
 
 import asyncio
@@ -99,8 +102,9 @@ class Exposure:
         """Add an address, or change its settings, and turn the kernel's forwarding on. Raises UserError."""
         new = Exposed(address, masquerade, forward)
         async with self._lock:
+            # The same address with other settings, and so with another label.
             stale = {known for known in self._listed if known.address == address and known != new}
-            await asyncio.to_thread(_add, self._bridge, new, bool(stale))
+            await asyncio.to_thread(_add, self._bridge, new, has_other_label=bool(stale))
             self._added_by_others.discard(address)
             await self._set_listed({new, *self._listed} - stale)
         if self._announcer is not None:
@@ -113,8 +117,9 @@ class Exposure:
             raise UserError(f"a container uses {address} ({user}); choose another address, or none", 409)
 
     def announcements(self) -> list[Announcement]:
-        """All exposed addresses."""
-        return [Announcement(exposed.address.ip, self._bridge.mac, 0, math.inf) for exposed in self._listed]
+        """All exposed addresses, for the ``Reannouncer``. With ``since`` infinite, it always repeats them."""
+        mac = self._bridge.mac
+        return [Announcement(exposed.address.ip, mac, port=0, since=math.inf) for exposed in self._listed]
 
     async def hide(self, address: IPv4Interface) -> bool:
         """Remove an address; returns False if it was not exposed. Raises UserError."""
@@ -122,6 +127,7 @@ class Exposure:
             present = {*self._listed, *await self.exposed()}
             if address not in {exposed.address for exposed in present}:
                 return False
+            # Unlist it first, or the reconciler could restore it during the removal.
             self._listed = [known for known in self._listed if known.address != address]
             await asyncio.to_thread(_remove, self._bridge, address)
             await self._set_listed(known for known in present if known.address != address)

@@ -57,8 +57,10 @@ async def next_docker_name(container: Container) -> str:
         known = set()
         for link in list_links(inside):
             altname = inside.link(link.index).altname
-            is_renamed = altname and not altname.startswith(DEFAULT_PREFIX)
-            known.add(altname if is_renamed else borrowed_names.lent_name(link) or link.name)
+            if altname and not altname.startswith(DEFAULT_PREFIX):  # a renamed tulle interface
+                known.add(altname)
+            else:
+                known.add(borrowed_names.lent_name(link) or link.name)
         candidates = (f"{DOCKER_PREFIX}{number}" for number in count())
         return next(name for name in candidates if name not in known)
 
@@ -94,7 +96,7 @@ async def rename(endpoint: Endpoint, name: str) -> bool:
         try:
             inside.send([netlink.set_link(index, name=name)])
         except KernelRefused as error:
-            if error.errno != errno.EBUSY:
+            if error.errno != errno.EBUSY:  # EBUSY: this kernel cannot rename a link that is up
                 raise
             effect = f"the interface_name {name} is only an altname of {former}"
             cause, remedy = "renaming an active link needs Linux 6.2", "choose a name that ends with 0"

@@ -25,7 +25,7 @@ from tulle.networks.network import Network
 
 _MESSAGE = struct.Struct("=BBBBI")  # struct ifaddrmsg
 _ADDRESS, _NAMESPACE = 1, 10  # IFA_ADDRESS, IFA_TARGET_NETNSID
-_PREFIX = PREFIX.network_address.packed[:12]
+_PREFIX = PREFIX.network_address.packed[:12]  # the IPv4 address follows as the last four bytes
 _INTERNET = ("192.0.2.1", 9)  # an arbitrary external address, for looking up a route
 
 
@@ -76,11 +76,11 @@ def added(
     ``getaddrinfo`` must still sort IPv4 first (``add_second_choice``): many servers listen on IPv4 only, and
     some clients try only the first address of a name.
     """
-    there = [interface_with_prefix(address) for address in addresses]
-    requests = [request for address in there for request in netlink.add_second_choice(index, address)]
+    ipv6 = [interface_with_prefix(address) for address in addresses]
+    requests = [request for address in ipv6 for request in netlink.add_second_choice(index, address)]
     if gateway_mac is None:
         return requests
-    sources = [address.ip for address in there]
+    sources = [address.ip for address in ipv6]
     requests += [*_gateway(index, gateway_mac), *reply_routing.reach_host_through(index, RESOLVER_6, sources)]
     if serves_external_clients:
         requests += reply_routing.reply_through(index, RESOLVER_6, sources)
@@ -150,10 +150,9 @@ def current(endpoints: Sequence[Endpoint]) -> list[Endpoint]:
         found = []
         for endpoint in endpoints:
             link = find_link(rtnl, endpoint.veth) if endpoint.container.reference else None
-            there = set() if link is None else _inside(rtnl, link)
-            has_all = bool(there) and all(
-                _PREFIX + address.ip.packed in there for address in endpoint.addresses
-            )
+            actual = set() if link is None else _inside(rtnl, link)
+            expected = {_PREFIX + address.ip.packed for address in endpoint.addresses}
+            has_all = bool(actual) and expected <= actual
             found.append(endpoint if endpoint.ipv6 == has_all else replace(endpoint, ipv6=has_all))
         return found
 

@@ -42,7 +42,10 @@ _MAX_ENTRIES = 100
 """``has_files`` examines this many directory entries. With more, it assumes that there are files."""
 _PLACEHOLDERS = {".gitignore", ".gitkeep", ".keep"}
 """Files that only make Git keep an empty directory."""
-_AT_FDCWD, _STATX_BTIME, _STATX_SIZE, _BTIME_OFFSET = -100, 0x800, 256, 80
+# For statx(2):
+_AT_FDCWD = -100
+_STATX_BTIME = 0x800  # the bit for the birth time, in the request's mask and in ``stx_mask``
+_STATX_SIZE, _BTIME_OFFSET = 256, 80  # the size of ``struct statx``, and the offset of ``stx_btime`` in it
 
 
 class DataMount(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -65,7 +68,8 @@ def volume_mount(volume: DataMount, driver: str, options: Mapping[str, str]) -> 
     kind = options.get("type", "")
     if driver not in ("", "local") or kind == "tmpfs" or _SHARED_FILE_SYSTEMS.fullmatch(kind):
         return None
-    is_bind = not {"bind", "rbind"}.isdisjoint(options.get("o", "").split(","))
+    mount_options = options.get("o", "").split(",")
+    is_bind = "bind" in mount_options or "rbind" in mount_options
     return structs.replace(volume, path=options.get("device", volume.path)) if is_bind else volume
 
 
@@ -96,12 +100,14 @@ def is_system_directory(path: str) -> bool:
 def has_files(path: str) -> bool:
     """Whether there is a file in a directory, or below it. True if that is not known."""
     root, status = _find(path)
-    directories, count = [root + path] if status is not None else [], 0
+    directories = [root + path] if status is not None else []
+    count = 0
     try:
         for directory in directories:  # the list grows during the loop
             with os.scandir(directory) as entries:
                 for entry in entries:
-                    if (count := count + 1) > _MAX_ENTRIES:
+                    count += 1
+                    if count > _MAX_ENTRIES:
                         return True
                     if entry.is_dir(follow_symlinks=False):
                         directories.append(entry.path)
@@ -125,7 +131,8 @@ def locate(path: str) -> Location | None:
     # Hosts from one image have equal inode numbers, so only the birth time tells them apart.
     born = _birth_time(root + path)
     fingerprint = hashlib.sha256(repr((path, status.st_ino, born)).encode()).hexdigest()[:16] if born else ""
-    return Location(path, _file_system(root, _resolved(root, path))[0], fingerprint)
+    mount_point, _ = _file_system(root, _resolved(root, path))
+    return Location(path, mount_point, fingerprint)
 
 
 def is_deleted(location: Location) -> bool:
@@ -140,7 +147,8 @@ def is_deleted(location: Location) -> bool:
                 continue
         except OSError as error:
             log.debug("cannot look at %s: %s", location.path, error)
-        return False
+        return False  # it exists, or that is not known
+    # No view has the directory. That proves a deletion only while its file system is mounted.
     return any(location.mount_point in _mounts(root) for root in _ROOTS)
 
 
@@ -160,7 +168,8 @@ def _resolved(root: str, path: str) -> str:
 
 
 def _is_shared(root: str, path: str) -> bool:
-    return bool(_SHARED_FILE_SYSTEMS.fullmatch(_file_system(root, path)[1]))
+    _, kind = _file_system(root, path)
+    return bool(_SHARED_FILE_SYSTEMS.fullmatch(kind))
 
 
 def _file_system(root: str, path: str) -> tuple[str, str]:
@@ -178,7 +187,12 @@ def _mounts(root: str) -> dict[str, str]:
         log.debug("the mounts are not known: %s", error)
         return {}
     rows = (line.split(" ") for line in text.split("\n") if line)
-    return {re.sub(r"\\([0-7]{3})", lambda code: chr(int(code[1], 8)), row[1]): row[2] for row in rows}
+    return {_unescaped(row[1]): row[2] for row in rows}  # a row is: device, mount point, type, ...
+
+
+def _unescaped(mount_point: str) -> str:
+    """Decode the octal escapes with which /proc writes spaces and the like."""
+    return re.sub(r"\\([0-7]{3})", lambda code: chr(int(code[1], 8)), mount_point)
 
 
 def _birth_time(path: str) -> tuple[int, ...]:
@@ -189,5 +203,5 @@ def _birth_time(path: str) -> tuple[int, ...]:
     except OSError as error:
         log.debug("the birth time of %s is not known: %s", path, error)
         return ()
-    (known,) = struct.unpack_from("I", result)
+    (known,) = struct.unpack_from("I", result)  # ``stx_mask``: the fields that the kernel has filled in
     return struct.unpack_from("qI", result, _BTIME_OFFSET) if known & _STATX_BTIME else ()

@@ -94,9 +94,10 @@ def reconcile(
         redirect = observe.wanted_redirect(access, container)
         # Either program shows that ``set_up`` has run. Another tool may have removed the reply programs from
         # the host-side veths, so also look at the interface on docker_gwbridge.
-        if container.has_reply_program or (
+        was_set_up = container.has_reply_program or (
             redirect and filters.attached(redirect.gwbridge_if, Direction.INGRESS)
-        ):
+        )
+        if was_set_up:
             return _reconcile(access, container, Wanted(redirect, bridge_mac, hide, guard), ports)
         if redirect is None:
             return None
@@ -132,9 +133,12 @@ def forget_early_clients(endpoint: Endpoint, on_gwbridge: IPv4Address) -> None:
 
 
 def _reconcile(access: Access, container: Container, wanted: Wanted, ports: PortRanges) -> Served:
-    """Read the container's state, and apply the steps of the plan."""
+    """Read the container's state, and apply the steps of the plan.
+
+    The result is empty if no redirect is wanted, or if the plan must wait (``Sandbox.must_wait``).
+    """
     for link in container.links:
-        has_ports = wanted.redirect is not None and link is container.links[0]
+        has_ports = wanted.redirect is not None and link is container.links[0]  # only the first serves them
         _check_qdisc(access.inside, link, has_ports)
         if not has_ports:
             failures.resolved(_VISIBLE_ADDRESS, of=link.endpoint.veth)
@@ -143,7 +147,7 @@ def _reconcile(access: Access, container: Container, wanted: Wanted, ports: Port
         match step:
             case ChangeRoutes(requests):
                 access.inside.send(requests)
-            case MarkAsSetUp(index):
+            case MarkAsSetUp(index):  # ``reconcile`` takes a reply program as proof that ``set_up`` has run
                 hook = next(link.replies for link in container.links if link.ifindex == index)
                 hook.attach(access.programs())
             case Action.REMOVE_DNAT:
@@ -207,7 +211,8 @@ def _check_qdisc(inside: Rtnl, link: TulleLink, has_ports: bool) -> None:
 
     That happens if the reply program runs in the container, where it gets the packets before the qdisc does.
     """
-    endpoint, is_bypassed = link.endpoint, has_ports and not link.replies.is_on_host
+    endpoint = link.endpoint
+    is_bypassed = has_ports and not link.replies.is_on_host
     if is_bypassed and (qdisc := inside.link(link.ifindex).qdisc) not in NO_QDISC:
         failures.report(
             "qdisc",

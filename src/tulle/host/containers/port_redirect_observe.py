@@ -36,6 +36,7 @@ from tulle.networks.mac_address import mac_bytes
 _SETUP_TIMEOUT = 2.0
 """Seconds for which one call waits until Docker has set up the container."""
 _ETHERNET_HEADER = 14
+_ROUTE_CHANGES = 1 << (ROUTES - 1)  # netlink's group mask for notifications about IPv4 routes
 SETTINGS = Layout("port_redirect", number("I", int), fields("II4s4sI6s2xI", Redirect))
 _ARRAY = 2  # BPF_MAP_TYPE_ARRAY
 _SHAPE = MapShape(_ARRAY, SETTINGS.key.size, SETTINGS.value.size, max_entries=1, flags=0)
@@ -123,12 +124,14 @@ def wait_for_docker(access: Access, resolver: IPv4Address) -> bool:
     # Read at most once, because reading competes with Docker for a lock.
     was_set_up = cache(lambda: _was_set_up(read_container(access)))
     with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, ROUTING) as changes:
-        changes.bind((0, 1 << ROUTES - 1))
+        changes.bind((0, _ROUTE_CHANGES))
         while True:
-            routes, moved = main_routes(access), {veth.peer for veth, _ in _veths(access)}
-            ready = {route.link for route in routes if route.reaches(resolver)}
+            routes = main_routes(access)
+            tulle_links = {veth.peer for veth, _ in _veths(access)}  # those that Docker has moved so far
+            links_with_route = {route.link for route in routes if route.reaches(resolver)}
+            all_have_route = len(tulle_links & links_with_route) == len(access.endpoints)
             has_default = any(route.is_default for route in routes)
-            if len(ready & moved) == len(access.endpoints) and (has_default or was_set_up()):
+            if all_have_route and (has_default or was_set_up()):
                 return True
             if not ready_sockets([changes], deadline - time.monotonic()):
                 return False
@@ -150,7 +153,8 @@ def wanted_redirect(access: Access, container: Container) -> Redirect | None:
 
     None if the container is not on docker_gwbridge, or Docker has not set that interface up yet.
     """
-    if not container.links or (gwbridge := container.gwbridge) is None:
+    gwbridge = container.gwbridge
+    if not container.links or gwbridge is None:
         return None
     if not (gwbridge.link.is_up or gwbridge.is_hidden):
         return None
@@ -159,37 +163,39 @@ def wanted_redirect(access: Access, container: Container) -> Redirect | None:
     # ``dev_forward_skb_nomtu`` in net/core/filter.c). There, such frames are not redirected.
     is_limited = kernel_version() < (5, 12)
     return Redirect(
-        index,
-        gwbridge.ifindex,
-        gwbridge.address.packed,
-        gwbridge.gateway.packed,
-        access.inside.link(index).mtu + _ETHERNET_HEADER if is_limited else ANY_LENGTH,
-        mac_bytes(endpoint.mac),
-        gwbridge.link.peer,
+        tulle_if=index,
+        gwbridge_if=gwbridge.ifindex,
+        address=gwbridge.address.packed,
+        gateway=gwbridge.gateway.packed,
+        max_length=(access.inside.link(index).mtu + _ETHERNET_HEADER) if is_limited else ANY_LENGTH,
+        tulle_mac=mac_bytes(endpoint.mac),
+        gwbridge_veth=gwbridge.link.peer,
     )
 
 
 def sandbox(access: Access, container: Container, wanted: Wanted) -> Sandbox:
     """Read all the state that ``plan`` needs.
 
-    A container's start waits for this, so it does not look for what cannot exist before the first redirect.
+    A container's start waits for this. So the neighbour entry and the DNAT rules are read only if a redirect
+    is already installed (``current``), because they cannot exist before.
     """
     tulle_interfaces = [
         TulleInterface(
             index,
             endpoint.addresses[0].ip,
-            bool(hook.program),
-            hook.is_attached,
-            settings_of(hook.program),
+            has_program=bool(hook.program),
+            is_at_right_hook=hook.is_attached,
+            settings=settings_of(hook.program),
         )
         for index, endpoint, hook in container.links
     ]
-    if (redirect := wanted.redirect) is None or (gwbridge := container.gwbridge) is None:
+    redirect, gwbridge = wanted.redirect, container.gwbridge
+    if redirect is None or gwbridge is None:
         return Sandbox(tulle_interfaces)
     current = settings_of(filters.attached(gwbridge.ifindex, Direction.INGRESS))
     first = access.inside.link(redirect.tulle_if)
     entry = access.inside.get(netlink.find_neighbour(first.index, gwbridge.gateway)) if current else None
-    has_large_frames = redirect.max_length != ANY_LENGTH
+    is_length_limited = redirect.max_length != ANY_LENGTH
     return Sandbox(
         tulle_interfaces,
         current,
@@ -202,7 +208,7 @@ def sandbox(access: Access, container: Container, wanted: Wanted) -> Sandbox:
         gwbridge_routes=() if gwbridge.is_hidden else gwbridge.gateway_routes(access.inside),
         has_arp_programs=gwbridge.has_arp_programs(),
         has_dnat=current is not None and port_redirect_rules.exist(),
-        can_disable_rp_filter=has_large_frames and sysctl.read("ipv4/conf/all/rp_filter") == "0",
+        can_disable_rp_filter=is_length_limited and sysctl.read("ipv4/conf/all/rp_filter") == "0",
     )
 
 

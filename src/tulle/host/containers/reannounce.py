@@ -65,18 +65,27 @@ class EndpointAnnouncements:
         All its addresses are new if its MAC address has changed, or its container has just become known.
         """
         before, after = change.before, change.after
-        if before is not None and after is None:
+        if before is not None:
+            self._forget_lost(before, after)
+        if after is not None and after.container.reference:
+            self._announce_new(before, after)
+
+    def _forget_lost(self, before: Endpoint, after: Endpoint | None) -> None:
+        if after is None:
             self._addressed_at.pop(before.veth, None)
-        if before is not None and self._announcer is not None:
+        if self._announcer is not None:
             kept = after.ips if after is not None and after.mac == before.mac else ()
             self._announcer.forget(set(before.ips).difference(kept), before.mac)
-        if after is not None and after.container.reference:
-            was_announced = before is not None and before.container.reference and before.mac == after.mac
-            announced = before.ips if before is not None and was_announced else ()
-            if new := [ip for ip in after.ips if ip not in announced]:
-                self._addressed_at[after.veth] = time.monotonic()
-                if self._announcer is not None and after.index:
-                    self._announcer.announce(new, after.mac, after.index)
+
+    def _announce_new(self, before: Endpoint | None, after: Endpoint) -> None:
+        if before is not None and before.container.reference and before.mac == after.mac:
+            new = [ip for ip in after.ips if ip not in before.ips]
+        else:
+            new = list(after.ips)
+        if new:
+            self._addressed_at[after.veth] = time.monotonic()
+            if self._announcer is not None and after.index:  # index 0: its veth is gone
+                self._announcer.announce(new, after.mac, after.index)
 
     def repeat(self, endpoint: Endpoint) -> None:
         """Announce all addresses of an endpoint again."""
@@ -117,8 +126,9 @@ class Reannouncer:
     async def _run(self) -> None:
         try:
             while self._rounds:
+                pause = PAUSES[len(PAUSES) - self._rounds]
                 self._rounds -= 1
-                await asyncio.sleep(PAUSES[-1 - self._rounds])
+                await asyncio.sleep(pause)
                 await self._announce()
         except OSError as error:
             log.warning("containers may be unreachable from some hosts for half a minute: %s", error)
