@@ -28,9 +28,12 @@ def uplinks_among(bridges: Mapping[int, str], routes: Iterable[Route], rtnl: Rtn
     with_default: set[int] = set()
     with_gateway: set[int] = set()
     for route in routes:
-        links = bridges.keys() & set([route.link] if route.gateway else route.next_hops)
-        is_default = route.is_default and route.table == netlink.MAIN_TABLE
-        (with_default if is_default else with_gateway).update(links)
+        towards_gateways = [route.link] if route.gateway else route.next_hops  # next hops: a multipath route
+        links = bridges.keys() & set(towards_gateways)
+        if route.is_default and route.table == netlink.MAIN_TABLE:
+            with_default.update(links)
+        else:
+            with_gateway.update(links)
     candidates = (link for link in with_gateway if not _has_generated_name(bridges[link]))
     return with_default | {link for link in candidates if _has_non_veth_port(rtnl, link)}
 

@@ -50,6 +50,7 @@ HOST_SOURCES = IPv4Network("169.254.64.0/18")
 service in this range.
 """
 HOST_SOURCES_6 = IPv6Network((PREFIX[1 << 16], PREFIX.prefixlen + HOST_SOURCES.prefixlen))
+"""The same for IPv6: a range of equal size inside the containers' prefix, from ``::1:0`` on."""
 ON_GWBRIDGE = match(meta("priority"), 0x74750000)
 """Match the packets that tulle's containers send on docker_gwbridge. ``containers.gwbridge_guard`` tags them
 with this priority instead of a mark, because other firewalls overwrite marks.
@@ -139,11 +140,11 @@ def _marking(gateway: Gateway) -> list[Rule]:
     for protocol, own in (("ip", gateway.address), ("ip6", RESOLVER_6)):
         routed, unrouted = EGRESS_SETS[protocol], NO_EGRESS_SETS[protocol]
         source = field(protocol, "saddr")
-        passing = [*arriving, match(field(protocol, "daddr"), str(own), "!=")]
+        outbound = [*arriving, match(field(protocol, "daddr"), str(own), "!=")]  # not to the gateway itself
         is_egress = match(source, f"@{routed}"), IS_REQUEST
         rules += [
-            ("marked", "networks without a gateway", [match(source, f"@{unrouted}"), *passing, RETURN]),
-            ("marked", "from containers", [*passing, *is_egress, mark_connection, mark_packet, RETURN]),
+            ("marked", "networks without a gateway", [match(source, f"@{unrouted}"), *outbound, RETURN]),
+            ("marked", "from containers", [*outbound, *is_egress, mark_connection, mark_packet, RETURN]),
         ]
     routed_connection = marks.has(marks.CONNECTION, marks.ROUTED)
     external = match(meta("iifname"), gateway.bridge, "!=")
@@ -159,9 +160,9 @@ def _forwarding(gateway: Gateway, uplinks: Sequence[str]) -> list[Rule]:
     """Drop packets to other container networks, mark those to other local bridges, and masquerade egress."""
     egress = [match(meta("iifname"), gateway.bridge), marks.has(marks.PACKET, marks.ROUTED)]
     to_bridge = match(meta("oifname"), gateway.bridge)
-    bridges = [match(meta("oifkind"), "bridge")]
+    to_local = [match(meta("oifkind"), "bridge")]  # to any bridge but an uplink
     if uplinks:
-        bridges.append(match(meta("oifname"), any_of(uplinks), "!="))
+        to_local.append(match(meta("oifname"), any_of(uplinks), "!="))
     to_gwbridge = [match(meta("oifname"), GWBRIDGE), IS_REQUEST]
     rules: list[Rule] = [
         ("forward", "no routing between networks", [to_bridge, *egress, DROP]),
@@ -176,6 +177,6 @@ def _forwarding(gateway: Gateway, uplinks: Sequence[str]) -> list[Rule]:
     mark_other_bridge = marks.give(marks.PACKET, marks.OTHER_BRIDGE)
     return [
         *rules,
-        ("forward", f"other bridges than {', '.join(uplinks)}", [*bridges, *egress, mark_other_bridge]),
+        ("forward", f"other bridges than {', '.join(uplinks)}", [*to_local, *egress, mark_other_bridge]),
         ("postrouting", "routed connections", [routed_connection, outwards, MASQUERADE]),
     ]

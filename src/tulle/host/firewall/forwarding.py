@@ -56,7 +56,8 @@ class Forwarding:
         return f"was turned off (net/{off[0]})" if off else ""
 
     def restore(self, rtnl: Rtnl) -> None:
-        links, lacks_ipv6 = self._needed(rtnl), sysctl.read(ipv6_forwarding.SETTING) == "0"
+        links = self._needed(rtnl)
+        lacks_ipv6 = sysctl.read(ipv6_forwarding.SETTING) == "0"  # one setting for all links
         if not is_router():  # otherwise another process owns the settings of the other links
             links = [link for link in os.listdir("/proc/sys/net/ipv4/conf") if link != "all"]
             # Block forwarding between the host's other links first, and only then turn their sysctls on.
@@ -75,7 +76,8 @@ class Forwarding:
 
     def _is_foreign(self, link: str) -> bool:
         """Whether this is a link that tulle does not own. "default" is the template for new links."""
-        return not (f"{link}-".startswith(f"{self.bridge}-") or is_container_veth(link) or link == "default")
+        is_own_device = link == self.bridge or link.startswith(f"{self.bridge}-")  # such as tulle-wg
+        return not (is_own_device or is_container_veth(link) or link == "default")
 
 
 class NoRouter:
@@ -90,8 +92,10 @@ class NoRouter:
         """The links that were seen in the table of each IP version."""
 
     async def differences(self, complete: bool) -> list[Difference]:
+        if not complete:
+            return []
         found = []
-        for version, table in self._tables.items() if complete else ():
+        for version, table in self._tables.items():
             if wrong := await asyncio.to_thread(self._difference, version):
                 restore = partial(
                     asyncio.to_thread, _add_to_table, version, self._known[version], table.write
@@ -100,6 +104,7 @@ class NoRouter:
         return found
 
     def _difference(self, version: int) -> str:
+        """Update what the table should contain, or remove it. Returns how it differs from that, or ""."""
         table, known = self._tables[version], self._known[version]
         if is_router():
             table.remove()
@@ -122,6 +127,7 @@ def turn_off() -> None:
             if not is_router():
                 sysctl.write(dict.fromkeys(settings, "0"))
             table.remove()
+    # Even without a table, IPv6 forwarding may still be on only because of tulle.
     if ipv6_forwarding.is_only_ours() and not _has_ipv6_bridge():
         sysctl.write({ipv6_forwarding.SETTING: "0"})
 

@@ -12,7 +12,7 @@ gateway, which is also the DNS server's address.
 
 import zlib
 from collections.abc import Iterable, Iterator, Sequence
-from ipaddress import IPv4Address, IPv4Network, IPv6Address
+from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network
 
 from tulle.host.firewall import marks
 from tulle.host.firewall.default_gateway import HOST_SOURCES, HOST_SOURCES_6, Gateway, neighbour_rule
@@ -69,22 +69,29 @@ def table(gateway: Gateway, port: int, addresses: Sequence[IPv4Address | IPv6Add
         ("chosen", "other hosts", [*tunnels, RETURN]),
         ("source", "other traffic", [_NOT_OF_HOST, RETURN]),
     ]
-    for protocol, sources, shared in (
-        ("ip", HOST_SOURCES, gateway.address),
-        ("ip6", HOST_SOURCES_6, RESOLVER_6),
-    ):
+    for protocol, sources, shared in _snat_sources(gateway):
         to_container = match(field(protocol, "daddr"), f"@{CONTAINERS[sources.version]}")
-        is_unrouted = match(meta("oifname"), gateway.bridge, "!=")
+        is_unrouted = match(meta("oifname"), gateway.bridge, "!=")  # no plain route takes it to the bridge
         rules.append(("chosen", "to containers", [to_container, is_unrouted, _SET_OF_HOST]))
         # TCP gets this host's own link-local source. Other protocols get the address that all hosts share.
-        for source, only in ((sources[host_number], [match(meta("l4proto"), "tcp")]), (shared, [])):
-            replaced = {"snat": {"family": protocol, "addr": str(source)}}
-            rules.append(("source", "the address of this host", [to_container, *only, replaced]))
+        as_own = {"snat": {"family": protocol, "addr": str(sources[host_number])}}
+        as_shared = {"snat": {"family": protocol, "addr": str(shared)}}
+        rules += [
+            ("source", "the address of this host", [to_container, match(meta("l4proto"), "tcp"), as_own]),
+            ("source", "the address of this host", [to_container, as_shared]),
+        ]
     sets = [
         nft.Set(name, f"ipv{version}_addr", [str(ip) for ip in addresses if ip.version == version])
         for version, name in CONTAINERS.items()
     ]
     return HOST_ACCESS.commands(_CHAINS, rules, sets)
+
+
+def _snat_sources(gateway: Gateway) -> list[tuple[str, IPv4Network | IPv6Network, IPv4Address | IPv6Address]]:
+    """For each IP version: its name in nftables, the range of the hosts' own source addresses for TCP, and
+    the source address that all hosts share for other protocols.
+    """
+    return [("ip", HOST_SOURCES, gateway.address), ("ip6", HOST_SOURCES_6, RESOLVER_6)]
 
 
 def sets(admitted: Iterable[str], machines: Sequence[Expression]) -> list[nft.Set]:
@@ -106,11 +113,8 @@ def rules(gateway: Gateway, dns_ports: Sequence[int], can_rewrite: bool) -> Iter
     """
     # If another firewall has overwritten a connection's mark, the SNAT address still identifies it.
     yield "sent", "lost marks", [HAS_SNAT, _NOT_OF_HOST, jump("lost_host_marks")]
-    for protocol, sources, shared in (
-        ("ip", HOST_SOURCES, gateway.address),
-        ("ip6", HOST_SOURCES_6, RESOLVER_6),
-    ):
-        seen_as = tracked_destination(protocol, "reply")
+    for protocol, sources, shared in _snat_sources(gateway):
+        seen_as = tracked_destination(protocol, "reply")  # the connection's source after SNAT
         yield "lost_host_marks", f"TCP over {protocol}", [match(seen_as, span(sources)), _SET_OF_HOST]
         from_gateway = [match(seen_as, str(shared)), NOT_TRANSLATED]
         yield "lost_host_marks", f"other protocols over {protocol}", [*from_gateway, _SET_OF_HOST]
@@ -129,6 +133,7 @@ def rules(gateway: Gateway, dns_ports: Sequence[int], can_rewrite: bool) -> Iter
     yield neighbour_rule(gateway)
     arriving = match(meta("iifname"), gateway.bridge)
     yield "marked", "for reverse path filters", [_OF_HOST, arriving, _SET_ROUTED]
+    # Admitted containers reach the host's services at their default gateway. DNS has rules of its own.
     to_service = [
         match(field("ip", "daddr"), str(gateway.address)),
         arriving,

@@ -55,8 +55,9 @@ def concerns_bridges(notification: bytes) -> bool:
     The link-local route that each new veth gets does not matter.
     """
     for route in (Route.decode(Response(*message)) for message in messages(notification)):
-        is_copied = route.table in (netlink.MAIN_TABLE, OTHER_BRIDGES)
-        if route.gateway or (is_copied and route.destination != "fe80::"):
+        is_original_or_copy = route.table in (netlink.MAIN_TABLE, OTHER_BRIDGES)
+        may_make_an_uplink = bool(route.gateway)
+        if may_make_an_uplink or (is_original_or_copy and route.destination != "fe80::"):
             return True
     return False
 

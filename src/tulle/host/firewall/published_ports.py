@@ -74,6 +74,7 @@ log = logging.getLogger(__name__)
 
 
 MIN_GROUP = 16
+"""From this many similar ports on, they share their rules."""
 _GROUP_COMMENT = "ports from "
 _PRIORITY = -99
 _PORTS, _HOOKS = "ports", ("prerouting", "output")
@@ -140,7 +141,8 @@ class PublishedPortsTable:
         self._comments: dict[Forward, str] = {}  # the forwards in the kernel, with the comment of their rules
 
         # The inputs and the result of the last ``find_restrictions``
-        self._found: tuple[object, Sequence[Restriction]] = None, ()
+        self._found_for: object = None
+        self._found: Sequence[Restriction] = ()
 
         # A previous daemon's table
         self.adopted = False  # whether the kernel still has it, because nothing was published since
@@ -171,9 +173,11 @@ class PublishedPortsTable:
         """The clients to which other firewalls' input rules currently limit these ports. Cached."""
         foreign = self._firewall.foreign
         ranges = {PortRange(port.protocol, port.number, port.numbers[-1]) for port in ports}
-        if (inputs := (foreign.fingerprint, ranges)) != self._found[0]:
-            self._found = inputs, tuple(await asyncio.to_thread(restrictions, foreign.tables, ranges))
-        return self._found[1]
+        inputs = foreign.fingerprint, ranges
+        if inputs != self._found_for:
+            self._found = tuple(await asyncio.to_thread(restrictions, foreign.tables, ranges))
+            self._found_for = inputs
+        return self._found
 
     async def publish(
         self,
@@ -225,7 +229,8 @@ class PublishedPortsTable:
         new = {address: neighbours[address] for address in changed if address in neighbours}
         gone = changed - new.keys()
         if self.adopted:  # only the kernel knows the previous daemon's entries
-            gone |= await asyncio.to_thread(_backend_neighbours, index) - neighbours.keys()
+            in_kernel = await asyncio.to_thread(_backend_neighbours, index)
+            gone |= in_kernel - neighbours.keys()
         missing = new if index == self._bridge_index else neighbours  # a new bridge has none
         await asyncio.to_thread(_set_neighbours, self._bridge, index, missing, gone)
         self._bridge_index, self.neighbours = index, neighbours
@@ -237,17 +242,22 @@ class PublishedPortsTable:
         outdated = [comments.pop(forward) for forward in old_forwards - new_forwards if forward in comments]
         rules_for = partial(rules_of, refuses=nft.can_reject())
         added = {forward: rules_for(forward) for forward in sorted(new_forwards - old_forwards, key=_comment)}
-        # A rule is (chain, comment, expressions), and all rules of a forward have one comment.
-        comments.update((forward, rules[0][1]) for forward, rules in added.items() if rules)
+        for forward, rules in added.items():
+            if rules:
+                _, comments[forward], _ = rules[0]  # all rules of a forward have the same comment
         # The guards skip the DNAT for restricted clients. If they change, the whole table is written. An
         # adopted table is an exception, because ``_change_rules`` replaces its guards anyway.
         guards = restricted_ports.rules(restricted, self._bridge)
-        has_same_guards = self.adopted or restricted == self.restrictions
+        can_change_in_place = self.adopted or restricted == self.restrictions
         if not ports:
             self._table.remove()
-        elif not (has_same_guards and self._change_rules(outdated, list(added.values()), guards)):
-            every = (added.get(forward) or rules_for(forward) for forward in comments)
-            self._write_whole_table([*guards, *(rule for rules in every for rule in rules)])
+        else:
+            is_done = False
+            if can_change_in_place:
+                is_done = self._change_rules(outdated, list(added.values()), guards)
+            if not is_done:
+                of_each_forward = (added.get(forward) or rules_for(forward) for forward in comments)
+                self._write_whole_table([*guards, *itertools.chain.from_iterable(of_each_forward)])
         self._similar, self._comments = similar, comments
 
     def _write_whole_table(self, rules: Sequence[nft.Rule]) -> None:
@@ -270,14 +280,15 @@ class PublishedPortsTable:
         found = self._table.adopt()  # the number of rules with each comment
         wanted = Counter(comment for rules in new for _, comment, _ in rules)
         kept = {comment for comment, count in wanted.items() if found[comment] == count}
-        missing = [rule for rules in new for rule in rules if rule[1] not in kept]
+        missing = [rule for rules in new for rule in rules if rule[1] not in kept]  # rule[1]: its comment
         common = [*guards, *_common_rules(self._addresses, spares_listeners=True)]
         with suppress(FileNotFoundError):  # a chain is missing, or the kernel cannot look for sockets
-            return bool(kept) and self._table.change_rules(found.keys() - kept, [*missing, *common])
+            if kept:
+                return self._table.change_rules(found.keys() - kept, [*missing, *common])
         return False
 
     async def differences(self, complete: bool) -> list[Difference]:
-        if self.ports and interfaces.index_of(self._bridge) != self._bridge_index:
+        if self.ports and interfaces.index_of(self._bridge) != self._bridge_index:  # it is gone, or new
             return [Difference("firewall", "the ports that all hosts publish", "were removed", self._restore)]
         found = await self._table.differences(complete, self._restore) if self.ports else []
         if complete and not found and self._lost_neighbours():
@@ -318,6 +329,7 @@ class PublishedPortsTable:
 
 
 def _changed[K](before: Mapping[K, object], after: Mapping[K, object]) -> set[K]:
+    """The keys that were added, removed, or given another value."""
     return {key for key, _ in before.items() ^ after.items()}
 
 
@@ -346,6 +358,7 @@ def _regrouped(
     affected: dict[_Similar, dict[Port, frozenset[Backend]]] = {}
 
     def members(port: Port, targets: frozenset[Backend]) -> dict[Port, frozenset[Backend]]:
+        """The ports that are similar to this port, as a copy that may be changed."""
         key = _similarity(port, targets)
         if key not in affected:
             affected[key] = dict(similar.get(key, {}))
@@ -357,14 +370,19 @@ def _regrouped(
         if targets := after.get(port):
             members(port, targets)[port] = targets
     regrouped: dict[_Similar, BackendsByPort] = {**similar, **affected}
-    for key in (key for key, ports in affected.items() if not ports):
-        del regrouped[key]
+    for key, ports in affected.items():
+        if not ports:
+            del regrouped[key]
     old = {forward for key in affected for forward in _forwards(similar.get(key, {}))}
-    return regrouped, old, {forward for ports in affected.values() for forward in _forwards(ports)}
+    new = {forward for ports in affected.values() for forward in _forwards(ports)}
+    return regrouped, old, new
 
 
 def _forwards(similar: BackendsByPort) -> list[Forward]:
-    """A forward for each of these similar ports, or one group if there are at least ``MIN_GROUP``."""
+    """A forward for each of these similar ports, or one group if there are at least ``MIN_GROUP``.
+
+    Their ``at`` is only a placeholder, which ``rules_of`` replaces for each IP version.
+    """
     if len(similar) < MIN_GROUP:
         return [Forward(port, targets, ANY[4]) for port, targets in similar.items()]
     first = min(similar)
@@ -410,7 +428,7 @@ async def move_udp_clients(ports: Mapping[Port, Iterable[Backend]], also_others:
         if not published:
             return None
         return not any(
-            inside.port == target.port + outside.port - port.number  # the same offset in a range
+            inside.port - target.port == outside.port - port.number  # the same offset in a range
             and inside.address in (target.address, with_prefix(target.address))
             for port in published
             for target in ports[port]
@@ -427,7 +445,9 @@ async def move_udp_clients(ports: Mapping[Port, Iterable[Backend]], also_others:
                 verdict = is_misdirected(connection.original, connection.translated)
             elif mark == marks.ROUTED:  # a container's masqueraded flow can occupy the port
                 verdict = is_misdirected(connection.seen_as, connection.source)
-            return (also_others and mark == marks.PUBLISHED) if verdict is None else verdict
+            if verdict is not None:
+                return verdict
+            return also_others and mark == marks.PUBLISHED
 
         forget_udp(is_wrong)
 
@@ -511,13 +531,14 @@ def _hook_rules(
     """
     # Only local processes may connect to a loopback address. The kernel checks that too late, after the DNAT.
     skipped = [[match(field("ip", "daddr"), prefix(LOOPBACK))]] if family != "ip6" else []
-    skipped += [[IS_LOCAL, HAS_SOCKET]] if spares_listeners else []
-    local = [IS_LOCAL, jump(_PORTS)]
+    if spares_listeners:
+        skipped.append([IS_LOCAL, HAS_SOCKET])
     rules: list[nft.Rule] = [("prerouting", "", [*matches, RETURN]) for matches in skipped]
     subnets = [
         [match(field(FAMILIES[subnet.version], "daddr"), prefix(subnet))] for subnet in (*addresses, LOOPBACK)
     ]
-    rules += [(hook, "", [*only, *local]) for hook in _HOOKS for only in (subnets if addresses else [[]])]
+    destinations = subnets if addresses else [[]]  # the conditions of each jump; [[]]: one jump for all
+    rules += [(hook, "", [*only, IS_LOCAL, jump(_PORTS)]) for hook in _HOOKS for only in destinations]
     return rules
 
 
@@ -539,6 +560,8 @@ def _rules(forward: Forward, is_inet: bool = True) -> Iterable[nft.Rule]:
     if not targets:
         yield _PORTS, _comment(forward), [*arriving, {"reject": _REFUSALS[protocol]}]
         return
+    # The client is hashed to a *bucket*, and each backend owns some buckets. With ``affinity``, the hash
+    # leaves out the source port, so that all connections of a client reach one backend.
     client = [field(family, "saddr"), *([] if published.affinity else [field(protocol, "sport")])]
     bucket = hashed(client, share_count(len(targets)))
     by_port: dict[int, dict[int, str]] = {}  # for each port in the containers, the address of each bucket
@@ -549,8 +572,10 @@ def _rules(forward: Forward, is_inet: bool = True) -> Iterable[nft.Rule]:
         backend = mapped(bucket, addresses) if len(targets) > 1 else addresses[0]
         dnat = {"dnat": {"family": family, "addr": backend} | _new_port(forward, port)}
         yield _PORTS, _comment(forward), [*arriving, *marks.publish(), dnat]
-    if protocol == "tcp" and len(targets) > 1 and (forward.at.version == 4 or published.address):
-        yield retry.rule_for(_numbers(forward), _comment(forward))  # one rule serves both IP versions
+    # One retry rule serves both IP versions. So it comes with IPv4, unless the port has only one address.
+    has_retry_rule = forward.at.version == 4 or published.address
+    if protocol == "tcp" and len(targets) > 1 and has_retry_rule:
+        yield retry.rule_for(_numbers(forward), _comment(forward))
 
 
 def _numbers(forward: Forward) -> object:
@@ -571,5 +596,5 @@ def _new_port(forward: Forward, inner: int) -> dict[str, object]:
         return {"port": inner}
     if port.size > 1 and inner == port.number:
         return {}
-    pairs = forward.group or zip(port.numbers, itertools.count(inner))
+    pairs = forward.group or zip(port.numbers, itertools.count(inner))  # (published, in the containers)
     return {"port": mapped(field(port.protocol, "dport"), dict(pairs))}

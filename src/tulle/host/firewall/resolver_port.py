@@ -52,7 +52,8 @@ _REFUSING = nft.Set("refusing", "inet_service", (), _EXPIRING | {"timeout": 24 *
 """Contains port 53 after the first refusal. It prevents a second grace period until a daemon replaces the
 table.
 """
-_IS_NXDOMAIN = match(bits(transport(88, 8), 15), 3)  # the RCODE: in byte 3 after the UDP header
+_RCODE = bits(transport(offset=(8 + 3) * 8, length=8), 0x0F)  # the low half of byte 3 after the UDP header
+_IS_NXDOMAIN = match(_RCODE, 3)
 _NO_QUERY = match(field("th", "dport"), _DNS, "!=")
 SETS = _GRACE, _REFUSING
 _CHAINS = (
@@ -133,13 +134,17 @@ def _nat_rules(addresses: Iterable[str]) -> Iterator[nft.Rule]:
 def rules(private_ports: PrivatePorts, checks_socket: bool) -> Iterator[nft.Rule]:
     """The rules for the main table. They must be the last in its chain "delivered".
 
+    "delivered" is the last input chain, and sends queries and replies to the chain "dns". "untracked" is the
+    first output chain, where the daemon's replies get port 53.
+
     ``checks_socket``: the kernel has ``nft_socket``, so the rules can tell whether the daemon listens.
     """
     if not private_ports:
         return
     for end in ("dport", "sport"):
         yield "delivered", f"DNS by its {end}", [match(field("th", end), _DNS), goto("dns")]
-    yield "dns", "ask again", [match(field("udp", "sport"), f"@{_GRACE.name}"), _IS_NXDOMAIN, DROP]
+    is_reply_in_grace_period = match(field("udp", "sport"), f"@{_GRACE.name}")
+    yield "dns", "ask again", [is_reply_in_grace_period, _IS_NXDOMAIN, DROP]
     yield "dns", "other replies", [_NO_QUERY, RETURN]
     for address, private_port in private_ports.items():
         yield from _rules(address, private_port, checks_socket)
@@ -178,9 +183,12 @@ def _begin_grace_period() -> Iterator[nft.Rule]:
     port = field("udp", "dport")
     refused = match(field("ip", "daddr"), FOR_HOST), match(port, _DNS)
     is_first = match(port, f"@{_REFUSING.name}", "!=")
-    for comment, conditions, the_set in (("grace period", [is_first], _GRACE), ("only once", [], _REFUSING)):
-        update = {"set": {"op": "update", "elem": port, "set": f"@{the_set.name}"}}
-        yield "dns", comment, [*refused, *conditions, update]
+
+    def add_to(timer: nft.Set) -> Expression:
+        return {"set": {"op": "update", "elem": port, "set": f"@{timer.name}"}}
+
+    yield "dns", "grace period", [*refused, is_first, add_to(_GRACE)]
+    yield "dns", "only once", [*refused, add_to(_REFUSING)]
 
 
 def _rewrite(comment: str, query: list[Expression], protocol: str, port: int) -> Iterator[nft.Rule]:

@@ -59,7 +59,7 @@ class _Copy(NamedTuple):
             kind,
             self.family,
             TO_TABLE,
-            frozenset({errno.EEXIST, errno.ENOENT}),
+            frozenset({errno.EEXIST, errno.ENOENT}),  # tolerated: it is already added, or already deleted
             priority=self.priority,
             table=self.table,
             suppress_prefix=self.suppressed_prefix,
@@ -97,7 +97,9 @@ class SourceRouting:
         marks, wanted, actual = await asyncio.to_thread(_read)
         if (marks, wanted) != (self._marks, actual):  # the table's marks or the copies are outdated
             what = "the routing rules for replies of published ports"
-            return [Difference("rule", what, "differed from the host's rules", self._reconcile, True)]
+            return [
+                Difference("rule", what, "differed from the host's rules", self._reconcile, expected=True)
+            ]
         return await self._table.differences(complete, self._reconcile)
 
     async def _reconcile(self) -> None:
@@ -108,7 +110,7 @@ class SourceRouting:
         marks, wanted, actual = _read()
         if not self._is_wanted:
             marks, wanted = {}, set()
-        with Rtnl() as rtnl:
+        with Rtnl() as rtnl:  # in this order, every mark that the table sets has its routing rules
             rtnl.send([copy.request(netlink.NEWRULE, self._bridge) for copy in sorted(wanted - actual)])
             self._table.write(UPLINKS.commands(_CHAINS, _rules(self._bridge, marks) if marks else ()))
             rtnl.send([copy.request(netlink.DELRULE) for copy in actual - wanted])
@@ -137,8 +139,12 @@ def _read() -> tuple[dict[Address, int], set[_Copy], set[_Copy]]:
     for address in sorted(all_addresses() if by_source else (), key=lambda address: address.packed):
         for rule in by_source:
             sources = ip_network((rule.source, rule.source_length), strict=False)
-            if address in sources and (address in marks or len(marks) < MAX_ADDRESSES):
-                wanted.add(_Copy.of(rule, marks.setdefault(address, (len(marks) + 1) << _SHIFT)))
+            if address not in sources:
+                continue
+            if address not in marks and len(marks) < MAX_ADDRESSES:
+                marks[address] = (len(marks) + 1) << _SHIFT  # the numbers begin with 1
+            if address in marks:
+                wanted.add(_Copy.of(rule, marks[address]))
     return marks, wanted, {_Copy.of(rule, rule.mark) for rule in ours}
 
 
@@ -161,9 +167,6 @@ def _rules(bridge: str, marks: dict[Address, int]) -> Iterator[nft.Rule]:
     other_bits = bits(PACKET, ~_MASK & 0xFFFFFFFF)
     for address, mark in marks.items():
         connected_to = tracked_destination("ip" if address.version == 4 else "ip6", "original")
-        yield (
-            "marked",
-            "",
-            [*replies, match(connected_to, str(address)), put(PACKET, {"|": [other_bits, mark]})],
-        )
+        set_mark = put(PACKET, {"|": [other_bits, mark]})
+        yield "marked", "", [*replies, match(connected_to, str(address)), set_mark]
     yield "routed", "", [*replies, put(PACKET, other_bits)]

@@ -141,7 +141,8 @@ def sent_on_isolated_network() -> Expression:
     The range leaves out network number 0. The shared network has one such address with ``PREFIX``: other
     hosts use it as the source when they forward the packets of their external clients.
     """
-    first, last = (PREFIX + rest for rest in (b"\0\1\0\0", b"\xff" * 4))
+    first = PREFIX + b"\0\1" + b"\0\0"  # network number 1, and its first container
+    last = PREFIX + b"\xff\xff" + b"\xff\xff"
     return match(field("ether", "saddr"), {"range": [first.hex(":"), last.hex(":")]})
 
 
@@ -150,7 +151,12 @@ def sent_on(network: int) -> Expression:
 
     A container on another network can forge this network's IP addresses, but not its number.
     """
-    start = PREFIX + network.to_bytes(2, "big") if network else PREFIX
-    mask, value = (prefix.ljust(6, b"\0").hex(":") for prefix in (b"\xff" * len(start), start))
-    # The shared network has no prefix of its own: its frames are those that do not begin with PREFIX.
-    return match({"&": [field("ether", "saddr"), mask]}, value, "==" if network else "!=")
+    if network == 0:  # the shared network has no prefix of its own
+        return _source_mac_starts(PREFIX, "!=")
+    return _source_mac_starts(PREFIX + network.to_bytes(2, "big"), "==")
+
+
+def _source_mac_starts(start: bytes, operator: str) -> Expression:
+    """Compare the first bytes of the source MAC address with ``start``."""
+    mask = (b"\xff" * len(start)).ljust(6, b"\0")
+    return match({"&": [field("ether", "saddr"), mask.hex(":")]}, start.ljust(6, b"\0").hex(":"), operator)

@@ -18,6 +18,7 @@ A ``Rule`` is (chain, comment, expressions); ``ruleset`` defines the chains.
 
 from collections.abc import Sequence
 from ipaddress import IPv4Address, IPv4Network
+from typing import NamedTuple
 
 from tulle.datapath.wireguard import INSIDE, PORT_OFFSET
 from tulle.host.firewall import marks
@@ -39,17 +40,23 @@ _BOUND = IPv4Network("232.0.0.0/5")
 """A multicast range that stands in for ``INSIDE``, the hosts' addresses inside WireGuard, while the kernel
 routes a tunnel packet (``bpf/wireguard.h``). ``_unbind`` restores the real destination."""
 _UDP_HEADER = 8
+
+
+class _Message(NamedTuple):
+    """What identifies one kind of WireGuard message."""
+
+    kind: int  # its first byte
+    length: int | None = None  # None: it varies
+    zeros: tuple[int, int] | None = None  # the offset and length of a part that is zero
+
+
 _DATA = 4
 _MESSAGES = {
-    "data": (_DATA, None, (12, 4)),
-    "handshake": (1, 148, None),
-    "answer": (2, 92, (76, 16)),
-    "cookie": (3, 64, None),
+    "data": _Message(kind=_DATA, zeros=(12, 4)),  # the upper half of the packet counter
+    "handshake": _Message(kind=1, length=148),
+    "answer": _Message(kind=2, length=92, zeros=(76, 16)),  # the cookie, which is almost never used
+    "cookie": _Message(kind=3, length=64),
 }
-"""For each WireGuard message: its first byte, its length if that is fixed, and the (offset, length) of a part
-that is zero. In a data message, that part is the upper half of the packet counter. In a handshake response,
-it is the cookie, which is almost never used.
-"""
 
 
 def client_rules(device: str, bridge: str) -> list[Rule]:
@@ -126,7 +133,8 @@ def message_forms(reserved: int = 3) -> dict[str, list[Expression]]:
     """
 
     def begins(offset: int, kind: int) -> Expression:
-        return match(datagram_bytes(offset, 1 + reserved), kind << 8 * reserved)
+        """Match the byte ``kind`` at this offset, followed by the reserved zeros."""
+        return match(datagram_bytes(offset, 1 + reserved), kind << (8 * reserved))
 
     forms = {}
     for name, (kind, length, zeros) in _MESSAGES.items():

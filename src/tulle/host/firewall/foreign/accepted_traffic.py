@@ -96,7 +96,8 @@ class AcceptedTraffic:
         if family == "bridge" or hook == "prerouting" or (hook == "input" and self.has_port_list):
             return []
         if hook == "forward":
-            return self._forwarded(() if family == "ip6" else self.exposed, chain in self.egress_lists)
+            exposed = () if family == "ip6" else self.exposed  # these are IPv4 subnets
+            return self._forwarded(exposed, has_list=chain in self.egress_lists)
         direction = "in" if hook == "input" else "out"
         return [_accept(f"let {direction} for {self.bridge}", _mark(marks.FOR_HOST))]
 
@@ -116,6 +117,8 @@ class AcceptedTraffic:
             return [_accept("pods: out", _from(bridge)), _accept("pods: in", _to(bridge))]
         if self.egress_lists and not has_list:
             rules.append(_accept(f"egress from {bridge}", _from(bridge), _mark(marks.LISTED_EGRESS)))
+        # An exposed host routes without marks. So these rules accept all packets, except those whose mark
+        # leaves the decision to other rules.
         if exposed:
             excepted = [marks.OTHER_BRIDGE, *([marks.LISTED_EGRESS] if has_list else ())]
             others = (_mark(mark, negated=True) for mark in excepted)
@@ -145,8 +148,10 @@ def _sources(config: FirewallConfig, wanted: Wanted) -> Iterator[Source]:
         yield Source(config.wireguard, INSIDE, is_tunnel=True)
     if config.gateway is None or config.has_pods:
         return
-    subnets = collapsed(wanted.routed.networks.union(filter(None, [config.gateway.inside])))
-    for link in filter(None, (config.bridge, config.wireguard if wanted.has_clients else "")):
+    container_range = [] if config.gateway.inside is None else [config.gateway.inside]
+    subnets = collapsed(wanted.routed.networks.union(container_range))
+    vpn_link = config.wireguard if wanted.has_clients else ""
+    for link in filter(None, (config.bridge, vpn_link)):
         yield from (Source(link, subnet) for subnet in subnets)
         yield Source(link, PREFIX)
 

@@ -13,6 +13,12 @@ The host routes containers' packets by their marks, so a firewall that overwrite
 third counter, ``unmarked``, counts such packets. If they still reach the chain "leaving", a RETURN keeps them
 from counting as ``left``.
 
+A packet passes the chains in this order (``CHAINS``):
+
+    forwarded:     arrived, translated, routed, allowed, leaving
+    for the host:  arrived, translated, delivered
+    of the host:   sent, leaving
+
 The tables' base chains slow all traffic, so the tables exist only while ``firewall_check`` needs them.
 `nft list counters table ip tulle-check` shows the counters.
 """
@@ -95,9 +101,9 @@ _TO_EXTERNAL = "new connections from containers to external networks"
 
 # Egress has a path on each side of tulle's own forward chain, which drops what isolation forbids.
 EGRESS_ARRIVES = StackPath(
-    "egress_arrives", Traffic.EGRESS, _TO_EXTERNAL, _FORWARDED[:2], from_container=True
+    "egress_arrives", Traffic.EGRESS, _TO_EXTERNAL, ("prerouting", "forward"), from_container=True
 )
-_EGRESS_LEAVES = StackPath("egress_leaves", Traffic.EGRESS, _TO_EXTERNAL, _FORWARDED[1:])
+_EGRESS_LEAVES = StackPath("egress_leaves", Traffic.EGRESS, _TO_EXTERNAL, ("forward", "postrouting"))
 # Egress through a gateway host: the first frame of a flow crosses the bridge to the VXLAN device without
 # being routed. With br_netfilter, a firewall can drop it there. eBPF then caches no flow, and the two paths
 # above see nothing.
@@ -155,8 +161,9 @@ def table(
         for name, networks in ((_EGRESS_SET, routed.networks), (_NO_EGRESS_SET, routed.without))
     }
     subnets[_CONTAINERS] = [*containers] if version == 4 else [PREFIX]
+    kind = f"ipv{version}_addr"
     sets = [
-        nft.Set(name[1:], f"ipv{version}_addr", list(map(prefix, members)), {"flags": ["interval"]})
+        nft.Set(name.removeprefix("@"), kind, list(map(prefix, members)), {"flags": ["interval"]})
         for name, members in subnets.items()
     ]
     rules = _Rules(version, gateway, exposed if version == 4 else ())
@@ -204,6 +211,7 @@ class _Rules:
         ]
 
     def _egress_arrives(self) -> Iterator[Rule]:
+        """Containers' new connections to the outside, up to tulle's forward chain."""
         entered, left, _ = self._counters(EGRESS_ARRIVES)
         for first in self._first_packets:
             yield "arrived", "", [first, *self._to_host_mac, *self._has_egress, *self._to_outside, entered]
@@ -211,6 +219,7 @@ class _Rules:
         yield "translated", "redirected, as by a proxy", [TRANSLATED, IS_REQUEST, self._from_bridge, left]
 
     def _egress_bridged(self) -> Iterator[Rule]:
+        """Containers' new connections to the outside that are bridged to an egress gateway."""
         entered, left, _ = self._counters(_EGRESS_BRIDGED)
         internal = _CONTAINERS, self._gateway_ip, self._host_sources
         not_internal = [match(self._destination, addresses, "!=") for addresses in internal]
@@ -221,7 +230,9 @@ class _Rules:
         yield "leaving", "", [*bridged, match(meta("pkttype"), "multicast", "!="), left]
 
     def _egress_leaves(self) -> Iterator[Rule]:
-        """A lost mark counts as a loss: tulle drops a packet without its mark, and does not masquerade a
+        """Containers' new connections to the outside, from tulle's forward chain on.
+
+        A lost mark counts as a loss: tulle drops a packet without its mark, and does not masquerade a
         connection without its mark.
         """
         entered, left, unmarked = self._counters(_EGRESS_LEAVES)
@@ -235,7 +246,10 @@ class _Rules:
         yield "leaving", "", [*new_outbound, NOT_TRANSLATED, left]
 
     def _egress_reply(self) -> Iterator[Rule]:
-        """A lost connection mark counts as a loss, because tulle then cannot route the reply."""
+        """The SYN-ACKs that reply to containers' masqueraded connections.
+
+        A lost connection mark counts as a loss, because tulle then cannot route the reply.
+        """
         entered, left, unmarked = self._counters(_EGRESS_REPLY)
         reply = IS_SYN_ACK, IS_REPLY, HAS_SNAT, NOT_TRANSLATED, self._not_from_bridge
         to_container = match(self._destination, _EGRESS_SET)
@@ -247,19 +261,24 @@ class _Rules:
         yield "leaving", "", [*reply, to_container, to_any_bridge, left]
 
     def _client(self) -> Iterator[Rule]:
+        """External clients' new connections to published ports, which have the mark ``AWAITS_ROUTING``."""
         entered, left, _ = self._counters(_CLIENT)
         yield "translated", "", [IS_FIRST, marks.has(marks.PACKET, marks.AWAITS_ROUTING), entered]
-        forwarded = match(meta("iif"), 0, "!="), self._not_from_bridge, self._to_bridge
+        not_from_host = match(meta("iif"), 0, "!=")  # the host's own packets have no incoming interface
+        forwarded = not_from_host, self._not_from_bridge, self._to_bridge
         yield "leaving", "", [IS_FIRST, TRANSLATED, *forwarded, left]
 
     def _backend(self) -> Iterator[Rule]:
+        """The SYN-ACKs of containers to external clients."""
         entered, left, _ = self._counters(_BACKEND)
         to_client = match(self._destination, self._host_sources, "!="), *self._to_outside
         yield "arrived", "", [IS_SYN_ACK, *self._to_host_mac, *to_client, entered]
         yield "leaving", "", [IS_SYN_ACK, self._from_bridge, left]
 
     def _host(self) -> Iterator[Rule]:
-        """A replaced connection mark counts as a loss, because ``host_access`` then skips its SNAT. The
+        """The SYNs of this host's own processes to containers.
+
+        A replaced connection mark counts as a loss, because ``host_access`` then skips its SNAT. The
         packet keeps the uplink's address as its source, to which the container cannot reply.
         """
         entered, left, unmarked = self._counters(_HOST)
@@ -273,8 +292,11 @@ class _Rules:
         yield "leaving", "", [*local_syn, was_to_container, left]
 
     def _host_reply(self) -> Iterator[Rule]:
-        """Replies to the default gateway's address are left out: they pass reverse-path checks, and would
-        hide the loss of the other replies."""
+        """The SYN-ACKs of containers to this host.
+
+        Replies to the default gateway's address are left out: they pass reverse-path checks, and would hide
+        the loss of the other replies.
+        """
         entered, left, _ = self._counters(_HOST_REPLY)
         not_to_gateway = match(self._destination, self._gateway_ip, "!=")
         for to_host in (match(self._destination, self._host_sources), IS_LOCAL):

@@ -112,16 +112,18 @@ class _Search:
                     can_return = is_allowlist = True
                 continue
             deny = _as_deny(rule, Place(chain, position), is_partial)
-            if self._denies(rule) or (rule.verdict is Verdict.RETURN and return_drops):
+            returns_to_drop_policy = rule.verdict is Verdict.RETURN and return_drops
+            if self._denies(rule) or returns_to_drop_policy:
                 flow = _Flow.NOWHERE
                 if not is_allowlist and self._is_default(deny):
                     self.found.append(deny)
             else:
                 flow = self._follow(rule, deny.is_partial, return_drops)
-            can_return |= flow is _Flow.CALLER
+            if flow is _Flow.CALLER:
+                can_return = True
             if flow is not _Flow.NEXT_RULE and not rule.conditions:  # no packet reaches the later rules
                 return can_return
-        if return_drops:
+        if return_drops:  # packets reach the end of the chain, and then meet the policy
             self.found.append(DefaultDeny(Place(chain, len(rules)), is_partial=is_partial))
         return True
 
@@ -133,7 +135,8 @@ class _Search:
             comes_back = self.visit(rule.target, is_partial, return_drops=False)
             return _Flow.NEXT_RULE if comes_back else _Flow.NOWHERE
         if rule.verdict is Verdict.GOTO:  # a return from the target is a return from this chain
-            return _Flow.CALLER if self.visit(rule.target, is_partial, return_drops) else _Flow.NOWHERE
+            returns = self.visit(rule.target, is_partial, return_drops)
+            return _Flow.CALLER if returns else _Flow.NOWHERE
         return _Flow.CALLER if rule.verdict is Verdict.RETURN else _Flow.NOWHERE
 
     def _is_default(self, deny: DefaultDeny) -> bool:
@@ -144,7 +147,10 @@ class _Search:
             return True
         rest = self._table.rules(deny.place.chain)[deny.place.position :]
         has_interface = any(condition.field in _INTERFACES for condition in deny.scope)
-        return not has_interface and all(map(self._denies, rest)) and not rest[-1].conditions
+        if has_interface:
+            return False
+        ends_unconditionally = not rest[-1].conditions
+        return all(map(self._denies, rest)) and ends_unconditionally
 
     def _denies(self, rule: ForeignRule) -> bool:
         """Whether a rule drops, or calls a chain like LOGDROP, which drops every packet."""
@@ -165,7 +171,10 @@ class _Search:
 
 
 def _as_deny(rule: ForeignRule, place: Place, is_partial: bool) -> DefaultDeny:
-    """The default deny that a broad rule would be."""
+    """The default deny that a broad rule would be.
+
+    The conditions "new connection" and "not loopback" do not narrow it, so they are left out of its scope.
+    """
     scope = tuple(
         each for each in rule.conditions if each.field not in _NEW_CONNECTION and each not in _NOT_LOOPBACK
     )

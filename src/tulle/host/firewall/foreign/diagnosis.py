@@ -64,10 +64,8 @@ class Diagnosis:
         """
         await self._find_obstacles()
         await self.count()
-        setting = "bridge/bridge-nf-call-ip{}tables"
         # Forward chains see packets between containers only if they are routed, or with br_netfilter.
-        forwards = self._main.wanted.forwards
-        is_filtered = forwards or "1" in (sysctl.read(setting.format(family)) for family in ("", "6"))
+        is_filtered = self._main.wanted.forwards or _has_br_netfilter()
         blocking = self._findings.between_containers if is_filtered else ()
         self.blocked_by = [obstacle.chain for obstacle in blocking]
         what = "the path between containers"
@@ -79,16 +77,20 @@ class Diagnosis:
     # What the rules say
 
     async def _find_obstacles(self) -> None:
-        obstacles, lists = self._foreign.obstacles, self._accept_rules.allowlists
+        obstacles, allowlists = self._foreign.obstacles, self._accept_rules.allowlists
         is_gateway = bool(self._main.wanted.routed.networks)
-        hosts = self._needed_hosts() if obstacles.has_drop_rules or (lists and lists.mesh_port) else []
+        # Leave out the inputs that cannot matter, so that their changes do not repeat the search.
+        may_block_hosts = obstacles.has_drop_rules or (allowlists and allowlists.mesh_port)
+        hosts = self._needed_hosts() if may_block_hosts else []
         has_ipv6 = obstacles.has_drop_rules and self._has_ipv6_containers()
-        inputs = obstacles, lists, hosts, is_gateway, has_ipv6
+        inputs = obstacles, allowlists, hosts, is_gateway, has_ipv6
 
         def search() -> _Findings:
             drops = obstacles.between_containers(self._config, has_ipv6)
-            others = obstacles.problems(self._config, hosts, is_gateway and not drops)
-            return _Findings(inputs, drops, [*others, *(lists.problems(hosts) if lists else ())])
+            checks_egress = is_gateway and not drops
+            others = obstacles.problems(self._config, hosts, routes=checks_egress)
+            unlisted = allowlists.problems(hosts) if allowlists else ()
+            return _Findings(inputs, drops, [*others, *unlisted])
 
         if inputs != self._findings.inputs:
             self._findings = await asyncio.to_thread(search)
@@ -123,12 +125,18 @@ class Diagnosis:
         ``seen``: further losses that the caller has just observed, as `trace` does for its probes.
         """
         tables, found = self._foreign.tables, []
-        for path, loss in {loss.path: loss for loss in (*seen, *self.check.outcome.losses())}.items():
+        by_path = {loss.path: loss for loss in (*seen, *self.check.outcome.losses())}
+        for path, loss in by_path.items():
             if path.traffic in traffic and path.version in versions:
                 sources = self._accept_rules.accepted().sources
                 checks = reverse_path.without_exemption(tables, sources, path.version)
                 found.append(outcome.describe(loss, tables, self._config.bridge, next(checks, "")))
         return list(dict.fromkeys(found))  # two paths can have the same description
+
+
+def _has_br_netfilter() -> bool:
+    settings = "bridge/bridge-nf-call-iptables", "bridge/bridge-nf-call-ip6tables"
+    return any(sysctl.read(setting) == "1" for setting in settings)
 
 
 async def _refuse(rule: str) -> None:

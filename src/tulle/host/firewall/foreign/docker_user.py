@@ -69,6 +69,7 @@ def address_rules(tables: Iterable[ForeignTable]) -> list[AddressRule]:
 
 
 def _without(rule: ForeignRule, address: Condition) -> ForeignRule:
+    """The rule with the values of its ``address`` condition blanked out, so that twins compare equal."""
     conditions = (Condition(each.field) if each == address else each for each in rule.conditions)
     return ForeignRule(tuple(conditions), rule.verdict, rule.target)
 
@@ -93,15 +94,19 @@ def choose(rules: list[AddressRule], container: PortAddresses) -> Choice:
     as the destination and has no twin for the docker_gwbridge address. In addition, each rule for the
     docker_gwbridge address must have a twin for the tulle address, so that no rule loses its effect.
     """
-    for_own, for_gwbridge = (  # the rules that match each of the two addresses
-        [rule for rule in rules if rule.condition.matches({rule.condition.field: single(int(address))})]
-        for address in (container.own, container.on_gwbridge)
-    )
+    for_own, for_gwbridge = _matching(rules, container.own), _matching(rules, container.on_gwbridge)
     only_for_own = _without_twin(for_own, for_gwbridge)
-    needing = [rule for rule in only_for_own if rule.condition.field is Field.DESTINATION]
-    if needing and (obstacles := _without_twin(for_gwbridge, for_own)):
-        return Choice(False, needing[0].name, obstacles[0].name)
-    return Choice(bool(needing))
+    needing_own = [rule for rule in only_for_own if rule.condition.field is Field.DESTINATION]
+    if not needing_own:
+        return Choice(shows_own=False)
+    only_for_gwbridge = _without_twin(for_gwbridge, for_own)
+    if only_for_gwbridge:
+        return Choice(shows_own=False, ignored_rule=needing_own[0].name, obstacle=only_for_gwbridge[0].name)
+    return Choice(shows_own=True)
+
+
+def _matching(rules: list[AddressRule], address: IPv4Address) -> list[AddressRule]:
+    return [rule for rule in rules if rule.condition.matches({rule.condition.field: single(int(address))})]
 
 
 def _without_twin(rules: list[AddressRule], others: list[AddressRule]) -> list[AddressRule]:

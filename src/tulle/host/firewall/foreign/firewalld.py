@@ -83,21 +83,22 @@ def plan(settings: Settings, table: ProtectedTable, config: FirewallConfig) -> P
     bound = {interface for zone in settings.zones.values() for interface in zone.interfaces}
     changes = [Change("addInterface", TRUSTED, name) for name in _interfaces(config) if name not in bound]
     ports = _ports(config)
-    rules = _administrator_rules(settings, table, config)
+    admin_rules = _administrator_rules(settings, table, config)
     # ``closed`` are tulle's ports that no rule of the administrator covers.
-    closed = [port for port in ports if not any(rule.matches(*port) for rule in rules)]
+    closed = [port for port in ports if not any(rule.matches(*port) for rule in admin_rules)]
     if settings.zones[settings.default].target == "ACCEPT":
         closed = []
     restriction = _restriction(settings, config)
-    if any(_is_for_tulle(rule, config) for rule in rules):
+    if any(_is_for_tulle(rule, config) for rule in admin_rules):
         restriction = "firewalld has rules for only some of tulle's ports"
     accepts = [f"{OWN_RULE}{_accept(*port)}" for port in closed]
+    # ``wanted`` and ``actual`` are pairs of a zone and one of tulle's rich rules.
     wanted = [] if restriction else [(settings.default, rule) for rule in accepts]
     actual = own_rules(settings)
     changes += [Change("addRichRule", *rule) for rule in wanted if rule not in actual]
     changes += [Change("removeRichRule", *rule) for rule in actual if rule not in wanted]
-    lacks_required_port = any(number == config.port for number, _ in closed)
-    return Plan(changes, restriction if lacks_required_port else "")
+    is_mesh_port_closed = any(number == config.port for number, _ in closed)
+    return Plan(changes, obstacle=restriction if is_mesh_port_closed else "")
 
 
 def _ports(config: FirewallConfig) -> list[tuple[int, str]]:
@@ -116,6 +117,7 @@ def _administrator_rules(settings: Settings, table: ProtectedTable, config: Fire
     precede tulle's rules.
     """
     zones = settings.default, *_external_zones(settings, config)
+    # firewalld keeps the input rules of a zone in the chains filter_IN_ZONE_allow, _deny, _log, _post etc.
     chains = tuple(f"filter_IN_{name}_" for name in (*zones, "policy"))
     own = Counter(  # tulle's rich rules, as they appear in firewalld's nftables table
         PortRule(f"filter_IN_{zone}_post", protocol, (range(port, port + 1),))
@@ -130,7 +132,8 @@ def _administrator_rules(settings: Settings, table: ProtectedTable, config: Fire
 
 def _is_for_tulle(rule: PortRule, config: FirewallConfig) -> bool:
     """Whether a rule specifies tulle's ports, and not a range that happens to contain them."""
-    return any(config.port <= span.start and span.stop <= config.port + 2 for span in rule.ports)
+    own = range(config.port, config.port + 2)  # the mesh port and the VXLAN port
+    return any(own.start <= span.start and span.stop <= own.stop for span in rule.ports)
 
 
 def _external_zones(settings: Settings, config: FirewallConfig) -> list[str]:

@@ -61,7 +61,7 @@ from tulle.host.nftables.owned_table import Table
 
 _FAMILIES = "ip", "ip6", "inet", "bridge"
 _HOOKS = {0: "prerouting", 1: "input", 2: "forward", 3: "output", 4: "postrouting"}
-_HOOK_NUMBER, _CHAIN_TYPE = 1, 7
+_HOOK_NUMBER, _CHAIN_TYPE = 1, 7  # NFTA_HOOK_HOOKNUM, NFTA_CHAIN_TYPE
 _SKIPPED_TABLE = "kube-proxy"
 """kube-proxy's table has no default deny, and grows with the cluster."""
 _IPTABLES_TABLES = "filter", "raw", "mangle", "security"
@@ -146,9 +146,9 @@ class NftTable(ForeignTable):
 
 
 def _with_comment(rule: ForeignRule, bridge: str) -> ForeignRule:
-    """Give one of tulle's rules its comment back, which `ebtables-save` omits."""
+    """Give one of tulle's rules its comment back, which `ebtables-save` omits. Other rules are unchanged."""
     for hook in ("input", "output"):
-        (own,) = AcceptedTraffic(bridge).internal(hook, "bridge")
+        (own,) = AcceptedTraffic(bridge).internal(hook, family="bridge")
         if (rule.conditions, rule.verdict) == (own.conditions, own.verdict):
             return rule._replace(comment=own.comment)
     return rule
@@ -165,7 +165,9 @@ def read_tables(bridge: str, former: Sequence[NftTable] = ()) -> list[NftTable]:
         for message in kernel.dump(GETCHAIN):
             found = dict(attributes(message.body))
             family, table = FAMILY_NAMES.get(message.family), text_of(found.get(TABLE, b""))
-            if family not in _FAMILIES or table == _SKIPPED_TABLE or lifetime_of(Table(family, table)):
+            if family not in _FAMILIES or table == _SKIPPED_TABLE:
+                continue
+            if lifetime_of(Table(family, table)):  # only tulle's own tables have one
                 continue
             if (chain := _filter_chain(family, found)) is not None:
                 base_chains.setdefault((message.family, table), []).append(chain)

@@ -83,7 +83,8 @@ def addresses(network: IPv4Network | IPv6Network) -> range:
 def subnet_of(span: range) -> IPv4Network | IPv6Network:
     """The smallest subnet with these addresses. Numbers of up to 32 bits are IPv4 addresses."""
     last = ip_address(span[-1])
-    return ip_network((last, last.max_prefixlen - (span[0] ^ span[-1]).bit_length()), strict=False)
+    host_bits = (span[0] ^ span[-1]).bit_length()  # from the first bit in which the two ends differ
+    return ip_network((last, last.max_prefixlen - host_bits), strict=False)
 
 
 def single(number: int) -> range:
@@ -109,12 +110,15 @@ class Condition(NamedTuple):
             return None
         if self.lookup is not None:
             if isinstance(actual, range) and actual == single(actual.start):
-                return self.lookup(actual.start) != self.negated
-            return None
+                is_in_set = self.lookup(actual.start)
+                return not is_in_set if self.negated else is_in_set
+            return None  # only single addresses can be looked up
         results = {_covers(value, actual) for value in self.values}
         if True in results:
             return not self.negated
-        return None if None in results else self.negated
+        if None in results:
+            return None
+        return self.negated  # the field certainly has none of the values
 
 
 UNKNOWN, UNSELECTIVE = Condition(Field.OTHER), Condition(Field.UNSELECTIVE)
@@ -173,7 +177,8 @@ class ForeignRule(NamedTuple):
             matches = condition.matches(packet)
             if matches is False:
                 return False
-            result = result and matches
+            if matches is None:
+                result = None
         return result
 
 
@@ -261,8 +266,11 @@ class ForeignTable:
     def _evaluate(self, chain: str, packet: Packet, accepts: frozenset[Place]) -> Place | Verdict:
         """Follow the packets through a chain and the chains that it calls.
 
-        Returns the place of the rule that certainly drops them. Otherwise it returns ACCEPT if any rule may
-        accept them, or else RETURN: they may leave the chain without a verdict.
+        The result is one of these:
+
+        - A ``Place``: the rule there certainly drops them.
+        - ACCEPT: a rule may accept them. A partial or unknown match is enough for that.
+        - RETURN: they may leave the chain without a verdict.
         """
         may_return = False  # a rule so far may have made the packets leave this chain
         for position, rule in enumerate(self.rules(chain)):
@@ -277,11 +285,13 @@ class ForeignTable:
                     continue  # back from the called chain
                 may_return = True  # a return, or the end of a goto's chain
             if matches is None or result in (Verdict.LOG, Verdict.NONE):
-                continue
+                continue  # the packets, or some of them, go on to the next rule
             if may_return:  # the packets may have left the chain by now, so no drop is certain
                 break
-            # This rule drops, or calls a chain that does. Report the rule that has selected the packets: the
-            # called chain's drop rule, unless it has no conditions and this jump has some.
-            is_specific = isinstance(result, Place) and self.rules(result.chain)[result.position].conditions
-            return result if is_specific or (rule.target and not rule.conditions) else place
+            if not isinstance(result, Place):  # this rule itself drops
+                return place
+            # The called chain drops. Report the rule whose conditions have selected the packets.
+            inner_drop = self.rules(result.chain)[result.position]
+            is_selected_by_jump = rule.conditions and not inner_drop.conditions
+            return place if is_selected_by_jump else result
         return Verdict.RETURN

@@ -41,11 +41,13 @@ def parse(text: str, chains: Collection[str]) -> ForeignRule:
         index = words.index("--comment")
         comment = words[index + 1]
         del words[index : index + 2]
-    end = next((index for index, word in enumerate(words[:-1]) if word in _JUMPS), len(words))
-    conditions, target = tuple(_conditions(words[:end])), "".join(words[end + 1 : end + 2])
+    # The words are: CONDITIONS... [-j TARGET | -g TARGET]
+    jump_at = next((index for index, word in enumerate(words[:-1]) if word in _JUMPS), len(words))
+    conditions = tuple(_conditions(words[:jump_at]))
+    target = words[jump_at + 1] if jump_at < len(words) else ""
     if target in chains:
-        return ForeignRule(conditions, _JUMPS[words[end]], target, comment, text)
-    return ForeignRule(conditions, _VERDICTS.get(target, Verdict.NONE), "", comment, text)
+        return ForeignRule(conditions, _JUMPS[words[jump_at]], target, comment, handle=text)
+    return ForeignRule(conditions, _VERDICTS.get(target, Verdict.NONE), comment=comment, handle=text)
 
 
 def _split(text: str) -> list[str]:
@@ -62,16 +64,20 @@ def _conditions(words: Sequence[str]) -> Iterator[Condition]:
     is_limit = False  # the current word belongs to a match that limits a rate
     for index, option in enumerate(words):
         arguments = words[index + 1 : index + 3]
-        if option == "-m" and arguments:
-            is_limit = arguments[0] in RATE_MATCHES or (arguments[0] == "recent" and counts_connections)
+        match_name = arguments[0] if option == "-m" and arguments else None  # as "tcp" in `-m tcp`
+        if match_name is not None:
+            is_limit = match_name in RATE_MATCHES or (match_name == "recent" and counts_connections)
         if is_limit:  # yield one condition for the match, and skip its options
-            yield from [RATE_LIMIT] if option == "-m" else ()
+            if option == "-m":
+                yield RATE_LIMIT
             continue
-        if not option.startswith("-") or (option == "-m" and arguments and arguments[0] in _KNOWN_MATCHES):
+        if not option.startswith("-"):  # an argument or "!", which is read with its option
             continue
-        if option in _RPFILTER_OPTIONS:
+        if match_name in _KNOWN_MATCHES:  # its options, which follow, are the conditions
             continue
-        if [option, *arguments[:1]] == ["-m", "rpfilter"] and "--loose" not in words:
+        if option in _RPFILTER_OPTIONS:  # they are read with `-m rpfilter`
+            continue
+        if match_name == "rpfilter" and "--loose" not in words:
             yield reverse_path(is_valid="--invert" not in words, uses_mark="--validmark" in words)
             continue
         try:
@@ -89,11 +95,12 @@ def _condition(option: str, arguments: Sequence[str], negated: bool) -> Conditio
     if option in ("--dport", "--dports"):
         spans = [span.split(":") for span in argument.split(",")]
         return Condition(Field.PORT, tuple(range(int(span[0]), int(span[-1]) + 1) for span in spans), negated)
-    if option in ("--state", "--ctstate") and "NAT" not in argument:
+    if option in ("--state", "--ctstate") and "NAT" not in argument:  # SNAT and DNAT cannot be evaluated
         return Condition(Field.STATE, tuple(argument.lower().split(",")), negated)
     if option == "--tcp-flags":
         # The arguments are a mask and the flags that must be set in it. Would a plain SYN match?
-        return tcp_flags(arguments[1] == ("SYN" if "SYN" in argument else "NONE"), negated)
+        masked_syn = "SYN" if "SYN" in argument else "NONE"
+        return tcp_flags(matches_syn=arguments[1] == masked_syn, negated=negated)
     if option == "--mark":
         value, _, mask = argument.partition("/")
         return Condition(Field.MARK, (Mark(int(value, 0), int(mask or _WHOLE_MARK, 0)),), negated)

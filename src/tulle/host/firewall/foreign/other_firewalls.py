@@ -40,9 +40,11 @@ class OtherFirewalls:
             generation = kernel.generation()
         legacy = legacy_iptables.read_unless_locked() if legacy_iptables.in_use() else []
         self.is_current = legacy is not None
-        if generation == self._generation and legacy in (None, self._legacy):  # None: they are locked
+        nftables_changed = generation != self._generation
+        legacy_changed = legacy is not None and legacy != self._legacy  # None: they are locked
+        if not (nftables_changed or legacy_changed):
             return
-        if generation != self._generation:
+        if nftables_changed:
             self._nftables = foreign_chains.read_tables(self._bridge, self._nftables)
             self._generation = generation
         if legacy is not None:

@@ -43,6 +43,11 @@ class Loss(NamedTuple):
     is_unmarked: bool = False
 
 
+class _Total(NamedTuple):
+    loss: Loss
+    last_at: float
+
+
 def losses_between(before: Counts, after: Counts) -> list[Loss]:
     """Where packets have entered and none has left."""
     added = Counter(after) - Counter(before)
@@ -65,10 +70,11 @@ class Outcome:
         self._rules: object = None
         self._passed_at: dict[StackPath, float] = {}
         """When a packet last left each path."""
-        self._lost: dict[StackPath, tuple[Loss, float]] = {}
+        self._lost: dict[StackPath, _Total] = {}
         """The sum of each path's losses, and the time of the last one."""
 
     def resume(self, now: float) -> None:
+        """Count again, for at least ``MIN_COUNTING``."""
         self.is_counting, self._earliest_pause = True, now + MIN_COUNTING
 
     def counters_reset(self) -> None:
@@ -79,7 +85,8 @@ class Outcome:
         firewalls' rules. ``all_packets``: how many packets the host's IP stack has handled so far.
         """
         before, self._counts = self._counts, counts
-        is_busy = all_packets - self._all_packets >= BUSY_RATE * max(now - self._read_at, 1)
+        new_packets, seconds = all_packets - self._all_packets, max(now - self._read_at, 1)
+        is_busy = new_packets >= BUSY_RATE * seconds
         self._read_at, self._all_packets = now, all_packets
         if rules != self._rules:  # earlier evidence says nothing about the new rules
             self._rules, self._passed_at, self._lost = rules, {}, {}
@@ -87,19 +94,23 @@ class Outcome:
             return
         if Counter(before) - Counter(counts):  # a counter has decreased: it is gone, or a ruleset was loaded
             return
+        self._add(before, counts, now)
+        self._lost = {path: total for path, total in self._lost.items() if self._is_current(total, now)}
+        if is_busy and not self._lost and now >= self._earliest_pause:
+            self.is_counting = False
+
+    def _add(self, before: Counts, counts: Counts, now: float) -> None:
+        """Note which paths have passed packets between two readings, and which have lost them."""
         added = Counter(counts) - Counter(before)
         self._passed_at |= {path: now for path in STACK_PATHS if added[path.left]}
         for loss in losses_between(before, counts):
-            earlier = self._lost[loss.path][0].packets if loss.path in self._lost else 0
-            self._lost[loss.path] = loss._replace(packets=earlier + loss.packets), now
-        # Forget old losses, and losses on paths that a packet has left recently.
-        self._lost = {
-            path: (loss, last)
-            for path, (loss, last) in self._lost.items()
-            if now - last < LOSS_LIFETIME and now - self._passed_at.get(path, -math.inf) > PROOF_LIFETIME
-        }
-        if is_busy and not self._lost and now >= self._earliest_pause:
-            self.is_counting = False
+            earlier = self._lost[loss.path].loss.packets if loss.path in self._lost else 0
+            self._lost[loss.path] = _Total(loss._replace(packets=earlier + loss.packets), last_at=now)
+
+    def _is_current(self, total: _Total, now: float) -> bool:
+        """Whether a loss is recent, and no packet has recently proved that its path works."""
+        passed_at = self._passed_at.get(total.loss.path, -math.inf)
+        return now - total.last_at < LOSS_LIFETIME and now - passed_at > PROOF_LIFETIME
 
     def losses(self) -> list[Loss]:
         return [loss for loss, _ in self._lost.values() if loss.packets >= MIN_LOST]

@@ -94,10 +94,12 @@ def exemptions(
         return
     first: dict[str, Place] = {}
     for place in places:
-        if _results(table.rules(place.chain)[place.position], source) != {False}:
+        may_match = _results(table.rules(place.chain)[place.position], source) != {False}
+        if may_match:
             first.setdefault(place.chain, place)
     for place in first.values():
-        yield place, _stand_ins(table, place, source) if default_deny.is_editable(place.chain) else []
+        rules = _stand_ins(table, place, source) if default_deny.is_editable(place.chain) else []
+        yield place, rules
 
 
 def without_exemption(
@@ -117,6 +119,11 @@ def _results(rule: ForeignRule, source: Source) -> set[bool | None]:
     return {rule.matches(source.packet(passes)) for passes in (True, False)}
 
 
+def _checks_all_packets(rule: ForeignRule, source: Source) -> bool:
+    """Whether the reverse path alone decides if this rule matches the source's packets, and it has effect."""
+    return rule.verdict is not Verdict.LOG and _results(rule, source) == {True, False}
+
+
 def _stand_ins(table: ForeignTable, check: Place, source: Source) -> list[ForeignRule]:
     """The rules that replace the rest of a chain, from ``check`` on, for a source; empty if that is
     impossible.
@@ -131,18 +138,18 @@ def _stand_ins(table: ForeignTable, check: Place, source: Source) -> list[Foreig
     rest, packet = table.rules(check.chain)[check.position :], source.packet(passes=True)
     # A copy may drop more than its original. That is harmless only if the check applies to all packets of the
     # source, because then none of them would pass without tulle's rules either.
-    deciding = (rule for rule in rest if rule.verdict is not Verdict.LOG)
-    checks_all = any(_results(rule, source) == {True, False} for rule in deciding)
+    checks_all = any(_checks_all_packets(rule, source) for rule in rest)
     scope = [Condition(Field.INCOMING, (source.link,))]
     if table.family == "inet":
         scope.append(Condition(Field.FAMILY, (source.family,)))
-    rules, verdict = [], Verdict.RETURN
+    rules = []
+    verdict = Verdict.RETURN  # of the exemption; without a passing rule, packets reach the end of the chain
     for rule in rest:
         matches = rule.matches(packet)
-        if matches and rule.verdict in _PASSING:
+        if matches and rule.verdict in _PASSING:  # no packet of the source reaches a later rule
             verdict = rule.verdict
             break
-        if matches is False or rule.verdict in (*_PASSING, Verdict.LOG):
+        if matches is False or rule.verdict in (*_PASSING, Verdict.LOG):  # it drops none of the packets
             continue
         destination = _destination(rule, source.subnet.version)
         if destination is None or rule.verdict is not Verdict.DROP or not checks_all:
@@ -160,7 +167,7 @@ def _destination(rule: ForeignRule, version: int) -> Condition | None:
     """The rule's condition that its destination is in one subnet; None if it has no such condition."""
     for condition in rule.conditions:
         match condition:
-            case Condition(Field.DESTINATION, (range() as span,), False):  # one range, not negated
+            case Condition(field=Field.DESTINATION, values=(range() as span,), negated=False):
                 subnet = subnet_of(span)
                 if subnet.version == version and addresses(subnet) == span:
                     return condition

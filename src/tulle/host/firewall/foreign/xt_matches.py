@@ -17,19 +17,22 @@ from tulle.host.firewall.foreign.foreign_rules import (
 
 SYN = 0x02
 _ALL_PORTS = 0, 0xFFFF
-_TCP, _UDP, _MARK = struct.Struct("=4H4B"), struct.Struct("=4HB"), struct.Struct("=IIB")
-_INVERTS_PORT, _INVERTS_FLAGS = 2, 4
+_TCP, _UDP = struct.Struct("=4H4B"), struct.Struct("=4HB")
+"""Both begin with the first and last source port, and the first and last destination port."""
+_INVERTS_PORT, _INVERTS_FLAGS = 2, 4  # bits in their last byte
+_MARK = struct.Struct("=IIB")
 _MULTIPORT = struct.Struct("=BB15H15sB")
-_DESTINATION_PORTS = 1
+_DESTINATION_PORTS = 1  # the direction of `-m multiport --dports`
 _CONNTRACK = struct.Struct("=146x3H")  # which fields are compared, which are inverted, and the state bits
 _ONLY_STATE = 1  # among the compared fields, the bit for the connection's state
 _STATE_ALIAS = 1 << 13  # a flag in the same word, which only says that the match was written as `-m state`
 _STATES = {1: "invalid", 2: "established", 4: "related", 8: "new", 256: "untracked"}
 _NAT_STATES = 64 | 128  # SNAT and DNAT, which tulle cannot evaluate
 RATE_MATCHES = "limit", "hashlimit", "connlimit"
-_RECENT, _RECENT_SET = struct.Struct("=IIB"), 2
+_RECENT = struct.Struct("=IIB")  # seconds, hit count, action
+_RECENT_SET = 2  # the action `--set`
 _IPSET_FLAGS, _IPSET_INVERT = 3, 1  # the offset of the flags in ``xt_set_info``, and one of them
-_RPFILTER_LOOSE, _RPFILTER_MARK, _RPFILTER_INVERT = 1, 2, 8
+_RPFILTER_LOOSE, _RPFILTER_MARK, _RPFILTER_INVERT = 1, 2, 8  # flags in the first byte
 
 
 def conditions(name: str, revision: int, info: bytes) -> Iterator[Condition]:
@@ -38,8 +41,8 @@ def conditions(name: str, revision: int, info: bytes) -> Iterator[Condition]:
         *ports, option, mask, flags, inverted = _TCP.unpack_from(info)
         yield from _ports(ports, inverted)
         if mask:
-            yield tcp_flags(SYN & mask == flags, bool(inverted & _INVERTS_FLAGS))
-        if option:
+            yield tcp_flags(matches_syn=(SYN & mask) == flags, negated=bool(inverted & _INVERTS_FLAGS))
+        if option:  # `--tcp-option`
             yield UNKNOWN
     elif name == "udp":
         *ports, inverted = _UDP.unpack_from(info)
@@ -52,13 +55,16 @@ def conditions(name: str, revision: int, info: bytes) -> Iterator[Condition]:
     elif (name, revision) == ("conntrack", 3):
         compared, inverted, bits = _CONNTRACK.unpack_from(info)
         states = tuple(state for bit, state in _STATES.items() if bit & bits)
-        is_known = compared & ~_STATE_ALIAS == _ONLY_STATE and not bits & _NAT_STATES
+        compares_only_state = (compared & ~_STATE_ALIAS) == _ONLY_STATE
+        is_known = compares_only_state and not (bits & _NAT_STATES)
         yield Condition(Field.STATE, states, bool(inverted)) if is_known else UNKNOWN
     elif name == "rpfilter" and not info[0] & _RPFILTER_LOOSE:
         yield reverse_path(is_valid=not info[0] & _RPFILTER_INVERT, uses_mark=bool(info[0] & _RPFILTER_MARK))
     elif name in RATE_MATCHES or (name == "recent" and _counts_connections(info)):
         yield RATE_LIMIT
-    elif name == "set" and revision and info[_IPSET_FLAGS] & _IPSET_INVERT:
+    elif (
+        name == "set" and revision > 0 and info[_IPSET_FLAGS] & _IPSET_INVERT
+    ):  # revision 0 has another layout
         yield NOT_IN_IPSET
     else:
         yield UNKNOWN
@@ -76,7 +82,8 @@ def tcp_flags(matches_syn: bool, negated: bool) -> Condition:
     So the test is reduced to whether it matches a SYN. ``matches_syn``: it does so before ``negated`` is
     applied. The result is "is a SYN" if the whole test matches a SYN, and "is not a SYN" otherwise.
     """
-    return Condition(Field.TCP_FLAGS, ("syn",), matches_syn == negated)
+    whole_test_matches_syn = matches_syn != negated
+    return Condition(Field.TCP_FLAGS, ("syn",), negated=not whole_test_matches_syn)
 
 
 def _ports(bounds: list[int], inverted: int) -> Iterator[Condition]:
@@ -90,5 +97,6 @@ def _ports(bounds: list[int], inverted: int) -> Iterator[Condition]:
 
 def _multiport(info: bytes) -> Condition:
     direction, count, *ports, begins_range, inverted = _MULTIPORT.unpack_from(info)
+    # ``begins_range[i]`` is 1 if ports i and i + 1 are the ends of a range, and 0 for a single port.
     spans = tuple(range(ports[index], ports[index + begins_range[index]] + 1) for index in range(count))
     return Condition(Field.PORT, spans, bool(inverted)) if direction == _DESTINATION_PORTS else UNKNOWN

@@ -50,7 +50,7 @@ _ROUTING_TABLE, _REPLY_TABLE = 6787, 6788
 # The mark ``OF_HOST`` selects the route through the pod network.
 _RULES = RoutingRules((Rule(_ROUTING_TABLE, marks.OF_HOST, marks.MASK),), _ROUTING_TABLE)
 _REPLY_RULES = RoutingRules((Rule(_REPLY_TABLE, incoming="lo", protocol=socket.IPPROTO_UDP),), _REPLY_TABLE)
-_DISCARD, _SSH = 9, 22
+_DISCARD, _SSH = 9, 22  # ports
 _MANAGEMENT_PORTS = _SSH, 1194, 2379, 2380, 9345, 41641, 51820
 """SSH, OpenVPN, etcd, RKE2's supervisor, Tailscale and WireGuard. They must work even if the pod network is
 down, so they use the underlay wherever it reaches the node.
@@ -67,7 +67,7 @@ _CHAINS = (
     nft.Chain("source", "postrouting", "nat", 99),
     nft.Chain("leaving", "postrouting", "filter", 300),
 )
-_ONLINK, _UNICAST = 4, 1
+_ONLINK, _UNICAST = 4, 1  # RTNH_F_ONLINK, RTN_UNICAST
 _HAS_MAC_ADDRESS = 0x02 | 0x04 | 0x08 | 0x10 | 0x80
 """The states in which a neighbour entry has a MAC address: reachable, stale, delay, probe and permanent."""
 
@@ -95,7 +95,8 @@ class NodeRoutes(msgspec.Struct, frozen=True):
         existing, link = _read(rtnl, self.table), interfaces.index_of(self.bridge) or 0
         obsolete = existing.keys() - self.next_hops.keys()
         requests = [_route(netlink.DELROUTE, self.table, address) for address in obsolete]
-        for address, (next_hop, source) in self._wanted().items() - existing.items():
+        missing_or_changed = self._wanted().items() - existing.items()
+        for address, (next_hop, source) in missing_or_changed:
             route = _route(netlink.NEWROUTE, self.table, address)
             route = netlink.extend_route(route, gateway=str(next_hop), link=link, source=source or None)
             requests.append(replace(route, flags=netlink.CREATE | netlink.REPLACE))
@@ -109,9 +110,8 @@ class Selection(NamedTuple):
     """Which other nodes this node reaches through the pod network. The methods build the table and routes."""
 
     bridge: str
-    next_hops: Mapping[
-        IPv4Address, IPv4Address
-    ]  # each routed InternalIP, with its node's pod network address
+    next_hops: Mapping[IPv4Address, IPv4Address]
+    """Each *routed* InternalIP, which takes the pod network, with its node's address on that network."""
     public: Set[IPv4Address]  # the routed InternalIPs that the underlay reaches too
     nodes: Set[IPv4Address]  # the addresses of all other nodes on the pod network
     underlay_ports: Set[int]  # connections from or to these ports never take the pod network
@@ -142,8 +142,9 @@ class Selection(NamedTuple):
                 return False
             if entry.translated.address in self.public and entry.translated.port in _MANAGEMENT_PORTS:
                 return False
-            is_marked = entry.mark & marks.MASK == marks.OF_HOST
-            return is_marked != (entry.translated.address in self.next_hops)
+            takes_pod_network = (entry.mark & marks.MASK) == marks.OF_HOST
+            should_take_pod_network = entry.translated.address in self.next_hops
+            return takes_pod_network != should_take_pod_network
 
         conntrack.forget_udp(is_misrouted)
 
@@ -153,6 +154,7 @@ class Selection(NamedTuple):
         for chain in ("forwarded", "local"):
             yield chain, "new connections", [IS_FIRST, to_node, jump("select")]
             yield chain, "routed connections", [is_routed, marks.give(marks.PACKET, marks.OF_HOST)]
+        # In "select", ACCEPT leaves a connection unmarked, so that it keeps the underlay.
         ports = any_of(sorted(self.underlay_ports))
         for end in ("sport", "dport"):
             yield "select", "tunnels and the API server", [TCP_UDP, match(field("th", end), ports), ACCEPT]

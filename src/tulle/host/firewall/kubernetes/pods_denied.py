@@ -32,16 +32,22 @@ NEW_FLOWS_PER_MINUTE, NEW_FLOWS_BURST = 20, 100
 PROTOCOLS = {4: "ip", 6: "ip6"}
 SUBJECT: Mapping[Direction, str] = {"Egress": "saddr", "Ingress": "daddr"}
 """For each direction, the header field that has the address of the pod whose policies apply."""
-_SET_FLAGS, _SET_KEY_TYPE, _SET_KEY_LEN, _SET_DESC, _SET_TIMEOUT, _SET_EXPR = 3, 4, 5, 9, 11, 17
-_DESC_SIZE, _ELEM_EXPIRATION, _ELEM_EXPR, _EXPR_NAME, _EXPR_DATA, _COUNTER_PACKETS = 1, 5, 7, 1, 2, 2
-"""Netlink attributes, as ``NFTA_*`` in linux/netfilter/nf_tables.h."""
+
+# Netlink attributes, as ``NFTA_*`` in linux/netfilter/nf_tables.h.
+_SET_FLAGS, _SET_KEY_TYPE, _SET_KEY_LEN = 3, 4, 5
+_SET_DESC, _SET_TIMEOUT, _SET_EXPR = 9, 11, 17
+_DESC_SIZE = 1
+_ELEM_EXPIRATION, _ELEM_EXPR = 5, 7
+_EXPR_NAME, _EXPR_DATA = 1, 2
+_COUNTER_PACKETS = 2
+
 WITH_COUNTERS = nested(_SET_EXPR, stateful({"counter": None}))
 """The netlink attribute that gives each member of a set a counter of its lookups."""
 
 _INET = nfnetlink.FAMILIES["inet"]
 _ADDRESS_TYPES = {4: IPV4, 6: IPV6}
-_PROTOCOL_TYPE = 12
-_TIMEOUT_AND_DYNAMIC = 0x30
+_PROTOCOL_TYPE = 12  # nft's type number for ``inet_proto``
+_TIMEOUT_AND_DYNAMIC = 0x10 | 0x20  # the set flags NFT_SET_TIMEOUT and NFT_SET_EVAL
 
 
 class DeniedFlow(NamedTuple):
@@ -76,6 +82,7 @@ def create_requests(table: str = POLICY_TABLE) -> list[Message]:
         rates = f"denied-rates-{direction}-v{version}"
         sets.append(_dynamic_set(table, rates, [address.number], address.length))
         limit = {"limit": {"rate": NEW_FLOWS_PER_MINUTE, "per": "minute", "burst": NEW_FLOWS_BURST}}
+        # This statement also acts as a condition: the rule stops there if the pod has exceeded its limit.
         is_within_rate = _update(rates, field(protocol, SUBJECT[direction]), limit)
         for has_port in (True, False):
             flows = _flow_set(direction, version, has_port)
@@ -85,7 +92,8 @@ def create_requests(table: str = POLICY_TABLE) -> list[Message]:
                 fields.append(field("th", "dport"))
                 types.append(PORT.number)
             # In a concatenated key, the protocol and the port take four bytes each.
-            sets.append(_dynamic_set(table, flows, types, 2 * address.length + 4 * (len(types) - 2)))
+            key_length = 2 * address.length + 4 + (4 if has_port else 0)
+            sets.append(_dynamic_set(table, flows, types, key_length))
             key = {"concat": fields}
             applies = match(meta("l4proto"), any_of(["tcp", "udp", "sctp"]), "==" if has_port else "!=")
             # A packet of a known flow is counted twice: by the lookup, and by the update that renews the
@@ -103,6 +111,8 @@ def read_flows() -> list[DeniedFlow]:
     with NftSocket() as kernel:
         for direction, version, has_port in product(DIRECTIONS, PROTOCOLS, (True, False)):
             size = _ADDRESS_TYPES[version].length
+            # Source, destination, protocol and port, each padded to a multiple of four bytes. A key without a
+            # port is filled with zeros, which gives port 0.
             layout = struct.Struct(f"!{size}s{size}sB3xH2x")
             for key, count, expiration in _members(kernel, _flow_set(direction, version, has_port)):
                 source, destination, protocol, port = layout.unpack(key.ljust(layout.size, b"\0"))
@@ -161,7 +171,7 @@ def _dynamic_set(table: str, name: str, types: list[int], length: int) -> Messag
     """
     key_type = 0
     for part in types:  # nft describes a concatenation by six bits for each type
-        key_type = key_type << 6 | part
+        key_type = (key_type << 6) | part
     head = nfnetlink.named_set(table, name) + number(_SET_FLAGS, _TIMEOUT_AND_DYNAMIC)
     key = number(_SET_KEY_TYPE, key_type) + number(_SET_KEY_LEN, length)
     size = nested(_SET_DESC, number(_DESC_SIZE, MAX_FLOWS))

@@ -68,7 +68,7 @@ from tulle.resources.network_policy.ruleset import (
 
 log = logging.getLogger(__name__)
 
-_DELSET = 11
+_DELSET = 11  # NFT_MSG_DELSET
 _KEY_TYPE, _KEY_LENGTH, _USERDATA = 4, 5, 13
 """Attributes of a set."""
 _PROBE_TABLE = "tulle-probe"
@@ -76,13 +76,18 @@ _INET = nfnetlink.FAMILIES["inet"]
 _IN_TABLE = text(nfnetlink.TABLE, POLICY_TABLE)  # the attribute that selects the table
 _PEER: Mapping[Direction, str] = {"Egress": "daddr", "Ingress": "saddr"}
 _ESTABLISHED_OR_RELATED = 2 | 4
-_GROUP_BIT = "01:00:00:00:00:00"
+_GROUP_BIT = "01:00:00:00:00:00"  # set in multicast and broadcast MAC addresses
+_HOST_BYTE_ORDER = struct.pack("=BBI", 0, 4, 1)
+"""A set's user data (type, length, value) which tells `nft list` that the keys are in host byte order."""
 _IS_ICMPV6 = match(meta("l4proto"), "ipv6-icmp")
+_ICMP_TYPE = transport(0, 8)
+_MLD_OR_NEIGHBOUR_DISCOVERY = [_IS_ICMPV6, match(_ICMP_TYPE, {"range": [130, 136]})]
 _LINK_CONTROL = (
-    [_IS_ICMPV6, match(transport(0, 8), {"range": [130, 136]})],  # MLD and neighbour discovery
-    [_IS_ICMPV6, match(transport(0, 8), 143)],  # MLDv2
+    _MLD_OR_NEIGHBOUR_DISCOVERY,
+    [_IS_ICMPV6, match(_ICMP_TYPE, 143)],  # MLDv2
     [match(meta("l4proto"), "igmp")],
 )
+"""The conditions for the packets that even an isolated pod needs on its link."""
 MAX_FORMER_COUNTS = 256
 """How many counts of dropped packets are kept for namespaces that no longer have isolated pods here."""
 _BUCKETS = "0123456789abcdef"
@@ -113,7 +118,7 @@ class _Key(NamedTuple):
 
     def elements(self, members: Iterable[Any]) -> list[bytes]:
         """Encode members as netlink set elements."""
-        # The netlink headers, which all elements share.
+        # All elements have the same netlink headers. Take them from a dummy element, without its key.
         head = nfnetlink.element(bytes(self.length))[: -self.length] + self.prefix
         if not self.size:
             return [head + LINK_NAME.encode(name, self.length) for name in members]
@@ -122,10 +127,14 @@ class _Key(NamedTuple):
 
 
 _IPV6_PREFIX = PREFIX.network_address.packed[:12]
-_POD_KEYS = {4: _Key(IPV4.number, 4, 4), 6: _Key(IPV6.number, 16, 4, _IPV6_PREFIX)}  # by IP version
+_POD_KEYS = {
+    4: _Key(IPV4.number, length=4, size=4),
+    6: _Key(IPV6.number, length=16, size=4, prefix=_IPV6_PREFIX),
+}
+"""A pod's address, by IP version."""
 _PORT_KEYS = {
-    4: _Key(IPV4.number << 6 | PORT.number, 8, 6),
-    6: _Key(IPV6.number << 6 | PORT.number, 20, 6, _IPV6_PREFIX),
+    4: _Key((IPV4.number << 6) | PORT.number, length=8, size=6),
+    6: _Key((IPV6.number << 6) | PORT.number, length=20, size=6, prefix=_IPV6_PREFIX),
 }
 """An address and a port. nft describes a concatenation by six bits for each type."""
 _VETH_KEY = _Key(LINK_NAME.number, LINK_NAME.length)
@@ -161,7 +170,8 @@ def probe_kernel() -> KernelSupport:
     hook = _BRIDGE_HOOKS[0][0]
     on_bridge = nft.contents(_PROBE_TABLE, [hook], [(hook.name, "", [ACCEPT])], family="bridge")
     return KernelSupport(
-        _accepts("bridge", nft.encode(on_bridge)), _accepts("inet", pods_denied.create_requests(_PROBE_TABLE))
+        bridge=_accepts("bridge", nft.encode(on_bridge)),
+        recording=_accepts("inet", pods_denied.create_requests(_PROBE_TABLE)),
     )
 
 
@@ -180,6 +190,13 @@ def _accepts(family: str, content: list[Message]) -> bool:
 
 class PolicyTables:
     """Owns the two tables ``tulle-pods``: writes rulesets to them, and reads their counts of dropped packets.
+
+    The kernel is in one of these states:
+
+        unknown     ``_written`` is None, at the start and after a failed write; the next write replaces all
+        enforcing   ``_written`` isolates some pods; the next write sends only the differences
+        only flows  no pod is isolated; the table stays for its recorded flows (``_has_only_flows``)
+        absent      no pod is isolated, and no flow is recorded
 
     All methods block and raise OSError. Only one thread may call them at a time.
     """
@@ -210,17 +227,13 @@ class PolicyTables:
         """Make the kernel enforce this ruleset. ``from_scratch``: replace the tables instead of updating
         them.
         """
-        if self._written is not None and (
-            from_scratch
-            or self._written.namespaces != wanted.namespaces
-            or self._written.isolated != wanted.isolated
-        ):
+        if self._written is not None and (from_scratch or _counted_pods_differ(self._written, wanted)):
             self.denied_packets()  # adds the counters to ``denied``, before this write removes some
         before = None if from_scratch else self._written
         self._written = None  # stays None if a write fails
         if not _isolates(wanted):
-            # Remove the rules if there may be any, and the table once its flows have expired.
-            if before is None or _isolates(before) or self._has_outlived_its_flows():
+            may_have_rules = before is None or _isolates(before)
+            if may_have_rules or self._has_outlived_its_flows():
                 self._keep_only_flows()
             self._chains = {}
         elif before is None or not _isolates(before):
@@ -232,7 +245,7 @@ class PolicyTables:
                 log.warning("%s could not be updated (%s); replacing it", self, error.strerror)
                 self._replace(wanted)
         self._written = wanted
-        for direction, pod in list(self._last_counts):
+        for direction, pod in list(self._last_counts):  # the kernel has counters only for isolated pods
             if pod not in wanted.isolated[direction]:
                 del self._last_counts[direction, pod]
 
@@ -250,8 +263,8 @@ class PolicyTables:
                 denied[namespaces[pod], direction] += max(0, count - self._last_counts[direction, pod])
         present = set(namespaces.values())
         # A key is (namespace, direction). Of the namespaces that are gone, only the latest are kept.
+        current = [(namespace, direction) for namespace, direction in denied if namespace in present]
         former = [key for key, count in denied.items() if count and key[0] not in present]
-        current = [key for key in denied if key[0] in present]
         self.denied = {key: denied[key] for key in (*former[-MAX_FORMER_COUNTS:], *current)}
         self._last_counts = counts
         return self.denied
@@ -326,8 +339,8 @@ class PolicyTables:
 
         Sets and chains are added before the rules that use them, and removed after them.
         """
-        old_sets = _sets(before, wanted) if before is not None else {}
-        new_sets = _sets(wanted, before)
+        old_sets = _sets(before, except_shared_with=wanted) if before is not None else {}
+        new_sets = _sets(wanted, except_shared_with=before)
         old_policies = before.policies if before is not None else {}
         messages = [
             message
@@ -361,8 +374,14 @@ def _isolates(ruleset: Ruleset) -> bool:
     return any(ruleset.isolated.values())
 
 
-def _sets(ruleset: Ruleset, other: Ruleset | None) -> dict[str, _Set]:
-    """The nftables sets of a ruleset by name, without the pod and port sets that ``other`` has unchanged."""
+def _counted_pods_differ(before: Ruleset, after: Ruleset) -> bool:
+    """Whether other pods have counters of dropped packets, or the pods belong to other namespaces."""
+    return before.namespaces != after.namespaces or before.isolated != after.isolated
+
+
+def _sets(ruleset: Ruleset, except_shared_with: Ruleset | None) -> dict[str, _Set]:
+    """The nftables sets of a ruleset by name, without the pod and port sets that are the same in both."""
+    other = except_shared_with
     of_other = {**other.pod_sets, **other.port_sets} if other is not None else {}
     isolated = {f"isolated-{direction}": pods for direction, pods in ruleset.isolated.items()}
     kinds = (ruleset.pod_sets, _POD_KEYS), (isolated, _POD_KEYS), (ruleset.port_sets, _PORT_KEYS)
@@ -373,7 +392,8 @@ def _sets(ruleset: Ruleset, other: Ruleset | None) -> dict[str, _Set]:
         if of_other.get(name) is not members  # an unchanged set is the same object
         for version, key in keys.items()
     }
-    for direction, pods in ruleset.isolated.items():  # again, with a counter of dropped packets for each
+    # The isolated pods are in a second set, which counts the dropped packets of each.
+    for direction, pods in ruleset.isolated.items():
         for version, key in _POD_KEYS.items():
             found[f"{pods_denied.chain_for(direction)}-v{version}"] = _Set(
                 _INET, key, pods, has_counters=True
@@ -389,7 +409,7 @@ def _set_changes(name: str, old: _Set | None, new: _Set) -> Iterator[Message]:
         key = number(_KEY_TYPE, new.key.type) + number(_KEY_LENGTH, new.key.length)
         description = key + number(nfnetlink.SET_ID, 0)
         if new.key is _VETH_KEY:  # lets `nft list` show the names
-            description += attribute(_USERDATA, struct.pack("=BBI", 0, 4, 1))
+            description += attribute(_USERDATA, _HOST_BYTE_ORDER)
         if new.has_counters:
             description += pods_denied.WITH_COUNTERS
         yield Message(NEWSET, new.family, the_set + description)
@@ -413,18 +433,17 @@ def _skeleton(bridge: str, support: KernelSupport) -> list[Message]:
     rules: list[nft.Rule] = [
         (direction, "", [jump(f"{direction}-{digit}")]) for direction in DIRECTIONS for digit in _BUCKETS
     ]
+    is_established = match(bits(connection("state"), _ESTABLISHED_OR_RELATED), 0, "!=")
     for chain, direction in _HOOKS:
-        rules.append(
-            (chain.name, "", [match(bits(connection("state"), _ESTABLISHED_OR_RELATED), 0, "!="), ACCEPT])
-        )
+        rules.append((chain.name, "", [is_established, ACCEPT]))
         if chain.hook == "input":
             rules += [(chain.name, "", [*conditions, ACCEPT]) for conditions in _LINK_CONTROL]
         else:
-            rules.append(
-                (chain.name, "bridged neighbour discovery", [*_LINK_CONTROL[0], _NOT_ROUTED, ACCEPT])
-            )
+            bridged = [*_MLD_OR_NEIGHBOUR_DISCOVERY, _NOT_ROUTED]
+            rules.append((chain.name, "bridged neighbour discovery", [*bridged, ACCEPT]))
         for isolated in _in_set(SUBJECT[direction], f"isolated-{direction}"):
             rules.append((chain.name, "", [isolated, jump(direction)]))
+    # After the buckets: no policy has accepted the packet. Merely looking its pod up in a set counts it.
     for direction in DIRECTIONS:
         denied = pods_denied.chain_for(direction)
         rules += [
@@ -469,7 +488,7 @@ def _chains_of(name: str, policy: CompiledPolicy) -> tuple[_Chains, list[Message
         peers = _peer_conditions(rule, policy.direction)
         rules += [(peers_chain, "", [*conditions, ACCEPT]) for conditions in peers]
     subjects = _in_set(SUBJECT[policy.direction], policy.subjects)
-    bucket = f"{policy.direction}-{name[-1]}"  # names end with a digest
+    bucket = f"{policy.direction}-{name[-1]}"  # a name ends with a hex digest, so this spreads them
     dispatch: list[nft.Rule] = [(bucket, policy.key, [subject, jump(name)]) for subject in subjects]
     chains = _Chains(tuple(names), len(rules), bucket, nft.encode(nft.contents(POLICY_TABLE, (), dispatch)))
     return chains, nft.encode(nft.contents(POLICY_TABLE, map(nft.Chain, names), rules))
