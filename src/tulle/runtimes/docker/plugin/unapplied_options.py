@@ -56,9 +56,9 @@ def of_containers(inventory: Inventory) -> Iterator[Unapplied]:
         veths = {endpoint.veth for endpoint in endpoints}
         ours = [interface for interface in container.interfaces if interface.veth in veths]
         others = (interface.gw_priority for interface in container.interfaces if interface not in ours)
-        # The highest priority among its other networks, such as bridges.
-        to_beat = max(others, default=math.inf)
-        if container.has_port_bindings and any(interface.gw_priority > to_beat for interface in ours):
+        # The highest priority among its other networks, such as bridges. Without any, none can be exceeded.
+        highest_other = max(others, default=math.inf)
+        if container.has_port_bindings and any(interface.gw_priority > highest_other for interface in ours):
             reason = "has no effect, because Docker publishes `ports` only through a bridge's default route"
             yield Unapplied(
                 f"the gw_priority of {container.shown}", reason, "use the label tulle.publish instead"
@@ -92,7 +92,8 @@ def _has_lost_ports(container: ContainerInfo, endpoints: Sequence[Endpoint]) -> 
         return False
     first = min(container.interfaces, key=lambda each: (-each.gw_priority, each.network_name), default=None)
     routed = {endpoint.veth for endpoint in endpoints if endpoint.has_egress}
-    return first is not None and first.veth in routed and len(container.interfaces) > len(endpoints)
+    has_other_driver = len(container.interfaces) > len(endpoints)
+    return first is not None and first.veth in routed and has_other_driver
 
 
 def _of_ports(container: str, endpoints: Iterable[Endpoint]) -> Iterator[Unapplied]:

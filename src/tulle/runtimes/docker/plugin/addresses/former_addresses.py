@@ -83,8 +83,9 @@ class Holder(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         if container_id == self.container_id:
             return True
         has_same_name = self.name == name and not self.has_other_names
-        is_same = self.service == service if self.service else has_same_name
-        return is_same and self.published <= published
+        is_same = (self.service == service) if self.service else has_same_name
+        keeps_all_ports = self.published <= published
+        return is_same and keeps_all_ports
 
 
 class FormerAddresses:
@@ -112,8 +113,9 @@ class FormerAddresses:
         self._for_successors: set[str] = set()
         """The keys of the addresses that were allocated to successors, until their endpoints exist."""
         self._names_dropped: dict[str, bool] = {}
-        """For addresses unused since ``begin_confirmation``: whether all hosts have dropped their names.
-        It is not stored, because a holder can run again under a version that would not reset it."""
+        """By ``Holder.key``: False from ``begin_confirmation`` on, and True from ``mark_dropped`` on. Any use
+        of the address deletes its entry. This is not stored, because a holder can run again under a version
+        that would not delete the entry."""
         inventory.listeners.append(self._container_changed)
         existing = {network.id: network for network in (SHARED, *networks())}
         for holder in self._holders.values():
@@ -134,6 +136,7 @@ class FormerAddresses:
                 self._keep(Save(KIND, key, msgspec.json.encode(expired)))
 
     def _reserve(self, holder: Holder, network: Network) -> None:
+        """Reserve the address for the holder's name. A one-off container passes "", and reserves nothing."""
         self._reservations.record(network, holder.address, "" if holder.is_one_off else holder.name)
 
     def holders(self, network: Network, subnet: IPv4Network) -> list[Holder]:
@@ -218,6 +221,7 @@ class FormerAddresses:
             self._put(holder)
 
     def _put(self, holder: Holder) -> None:
+        """Record a container that has its address now, as the latest holder."""
         self._names_dropped.pop(holder.key, None)
         known = self._holders.pop(holder.key, None)
         if known is None or msgspec.structs.replace(known, sequence=0) != holder:
@@ -238,7 +242,7 @@ class FormerAddresses:
         networks = self._network_ids()
         stopped = [holder for key, holder in self._holders.items() if key not in in_use]
         latest = {network_id: self._reservations.latest(network_id) for network_id in networks}
-        stopped.sort(
+        stopped.sort(  # False comes first, and equal holders keep their order: the oldest first
             key=lambda holder: (
                 holder.network_id in networks,
                 holder.address in latest.get(holder.network_id, ()),

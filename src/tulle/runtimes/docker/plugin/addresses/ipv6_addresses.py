@@ -31,8 +31,10 @@ _POOL = "ipv6 "
 _FIXED_POOL = f"{_POOL}fixed "
 """The same for a pool of fixed addresses. Its subnet follows."""
 
-AMBIGUITY_TIMEOUT, PAUSE = 1.5, 0.02
-"""Seconds to wait until only one address can be meant, and between two checks."""
+AMBIGUITY_TIMEOUT = 1.5
+"""Seconds to wait until a request can only belong to one network or container."""
+PAUSE = 0.02
+"""Seconds between two checks of that."""
 
 
 class _Creation(NamedTuple):
@@ -124,7 +126,7 @@ def is_pool(ident: str) -> bool:
 
 
 def check(ipv4: IPv4Interface, ipv6: str) -> None:
-    """Raise UserError unless a container can have both addresses."""
+    """Raise UserError if the IPv6 address is in tulle's ``PREFIX``, but does not follow from ``ipv4``."""
     given, expected = plugin_messages.ipv6_address(ipv6), with_prefix(ipv4.ip)
     if given in PREFIX and given != expected:
         raise UserError(f"the container with {ipv4.ip} has the IPv6 address {expected}; leave --ip6 out")

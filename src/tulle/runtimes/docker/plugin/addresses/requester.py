@@ -11,10 +11,11 @@ its replacement. A ``Summary`` is a container in Docker's list, and is ``alive``
 
 Without a name from Docker, ``predecessor`` takes these steps:
 
-1. List the containers that may be starting. If possible, only those whose root file system is mounted, so
-   that a start does not cost more in a large project. Stop before that if many holders are mounted.
-2. Stop unless one of them would succeed a holder: a *candidate*. Without the mounts, it must also be locked.
-   With the mounts, also stop if several containers start that succeed no common holder.
+1. List the containers that may be starting. A starting container is *mounted*: Docker has mounted its root
+   file system. If the mounts are known, list only these containers, so that a start does not cost more in a
+   large project. Otherwise list all containers that could be started.
+2. Keep the *candidates*: those that would succeed a holder. If the mounts are unknown, a candidate must also
+   be locked. Give up if there is none, or if the mounts show containers that cannot be told apart.
 3. Inspect the *suspects*, which are all that could join the network. Each locked one is a possible requester.
 4. Choose a holder that all of these succeed (``_common_predecessor``).
 """
@@ -39,9 +40,10 @@ TIMEOUT = 5.0
 BOOT_TIMEOUT = 0.2
 """Seconds for the first response of an engine that may be starting: it is silent until it has started its
 containers."""
-LOCKED_AFTER, LAST_LOCKED_AFTER = 0.04, 0.01
-"""Seconds to wait for the inspections of all candidates but one, and then for the last one. A candidate
-without a response by then may be locked."""
+LOCKED_AFTER = 0.04
+"""Seconds to wait for the inspections of all candidates but one, which may be the requester."""
+LAST_LOCKED_AFTER = 0.01
+"""Further seconds to wait for the rest. A candidate without a response by then may be locked."""
 AMBIGUITY_TIMEOUT = 0.3
 """The timeout while several containers seem to wait for an address, as in ``docker compose restart``. Docker
 connects the containers of a network one by one, so only the first request of such a group waits."""
@@ -90,10 +92,11 @@ class Requester:
                     startable = await self._engine.startable_containers(name)
                     named = [summary for summary in startable if summary.name == name]
                     return _common_predecessor(holders, named)
-                ids = await self._mounted_and_not_on(network)  # step 1
-                if self._are_many_returning(network, holders, ids):
+                mounted_ids = await self._mounted_and_not_on(network)  # step 1
+                if self._are_many_returning(network, holders, mounted_ids):
                     return None
-                mounted = await self._engine.containers_among(ids) if 0 < len(ids) <= MAX_LISTED else []
+                can_list_mounted = 0 < len(mounted_ids) <= MAX_LISTED
+                mounted = await self._engine.containers_among(mounted_ids) if can_list_mounted else []
                 listed = mounted or await self._engine.startable_containers()
                 candidates = _candidates(holders, [summary for summary in listed if not summary.alive])
                 if self._cannot_be_told_apart(network, holders, mounted):
@@ -151,6 +154,7 @@ class Requester:
         """Whether many services wait for an address, as in ``docker compose restart``. This asks nothing of
         Docker, whose list would take longer with each of them, while all others wait."""
         services = {each.service or each.container_id for each in holders if each.container_id in mounted}
+        # Each undescribed endpoint belongs to a mounted container that no longer waits.
         return len(services) >= MANY and len(services) - self._count_undescribed(network) >= MANY
 
     def _count_undescribed(self, network: Network) -> int:
@@ -164,6 +168,7 @@ class Requester:
         """The containers that stay locked, of all that could request an address on this network."""
         veths = {endpoint.veth for endpoint in self._endpoints.on(network) if network.isolated}
         suspects = {summary.id: summary for summary in containers if _may_join(summary, network, veths)}
+        # Other requests can lock a container too. So wait for one to remain, unless several are starting.
         while len(locked := await inspections.locked(suspects, AMBIGUITY_TIMEOUT, at_most=1)) > 1:
             if self._is_ambiguous(network, [suspects[ident] for ident in locked]):
                 group = {inspections.detach(ident): suspects[ident] for ident in locked}
@@ -187,7 +192,7 @@ class Requester:
         self, network: Network, holders: Sequence[Holder], containers: Iterable[Summary]
     ) -> bool:
         """Whether several of these containers wait for an address here, and succeed no common holder."""
-        starting = [each for each in containers if not each.alive and _may_join(each, network, set())]
+        starting = [each for each in containers if not each.alive and _may_join(each, network, veths=set())]
         return self._is_ambiguous(network, starting) and _common_predecessor(holders, starting) is None
 
     def _remember_group(self, network: Network, group: dict[asyncio.Task[None], Summary]) -> None:
@@ -250,10 +255,10 @@ class _Inspections:
 def _candidates(holders: Sequence[Holder], startable: Sequence[Summary]) -> list[str]:
     """The ids of the successors of the latest holders."""
     by_id = {summary.id: summary for summary in startable}
-    by_stem: dict[str, list[Summary]] = {}
+    by_stem: dict[str, list[Summary]] = {}  # by name without the replica's number
     for summary in startable:
         by_stem.setdefault(without_number(summary.name), []).append(summary)
-    found: dict[str, None] = {}
+    found: dict[str, None] = {}  # an ordered set
     for holder in holders:
         alike = filter(None, [by_id.get(holder.container_id), *by_stem.get(without_number(holder.name), ())])
         found.update(dict.fromkeys(summary.id for summary in alike if holder.is_succeeded_by(summary)))

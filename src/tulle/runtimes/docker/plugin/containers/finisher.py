@@ -47,7 +47,8 @@ class Finisher:
         self.hosts_files = MappedAddresses(containers.inventory, networks)
         self.ports = PortRedirects(containers, resolver, self.default_route_moved)
         self.shared_routes: dict[str, IPv4Network] = {}
-        """Routes to the host that ``finish_interface`` adds, as Docker would refuse duplicates; by veth."""
+        """By host-side veth: a route to the host that ``finish_interface`` must still add. The driver does
+        not leave such a route to Docker, which would refuse it as a duplicate."""
         self._rechecks = Rechecks("the interface at")  # in messages, the veth's name follows
         containers.inventory.listeners.append(self._container_changed)
         containers.veths.events.disturbed.subscribe(
@@ -91,7 +92,7 @@ class Finisher:
     def _container_changed(self, before: ContainerInfo | None, after: ContainerInfo | None) -> None:
         self.finish_container(after)
         if after is None or (before and before.interfaces) == after.interfaces:
-            return
+            return  # it was removed, or its interfaces are unchanged
         has_other_driver = any(self._veths.endpoints.at(each.veth) is None for each in after.interfaces)
         if len(after.interfaces) > 1 and has_other_driver:
             for endpoint in self._containers.inventory.endpoints_of(after):
@@ -144,10 +145,13 @@ class Finisher:
 
     async def _correct_mac(self, veth_name: str) -> float | None:
         """Set the right MAC address. This cannot be earlier: Docker 28 fails the start if it changes during
-        the setup (``advertiseAddrs`` in moby's libnetwork/osl/interface_linux.go)."""
+        the setup (``advertiseAddrs`` in moby's libnetwork/osl/interface_linux.go).
+
+        Returns the seconds until a retry, or None if nothing is left to do.
+        """
         await renumber(self._containers, filter(None, [self._veths.endpoints.at(veth_name)]))
         async with self._veths.locked(veth_name) as endpoint:
-            index = await veth.index_inside(veth_name)
+            index = await veth.index_inside(veth_name)  # of the interface in the container
             if endpoint is None or not endpoint.container.reference or index is None:
                 return None
             if not index:  # the link is down

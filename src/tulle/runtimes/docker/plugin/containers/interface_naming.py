@@ -27,8 +27,10 @@ from tulle.problems import Code
 from tulle.runtimes.docker.client import Info
 from tulle.runtimes.docker.plugin.networks.network_records import NetworkRecords
 
-SETUP_TIMEOUT, PAUSE = 5.0, 0.005
-"""Seconds to wait until Docker has set up an interface that it has moved, and between two checks."""
+SETUP_TIMEOUT = 5.0
+"""Seconds to wait until Docker has set up an interface that it has moved."""
+PAUSE = 0.005
+"""Seconds between two checks of that."""
 _NUMBERED = re.compile(r"eth[1-9][0-9]*")
 """Names that Docker also generates. It does not notice a rename to one, and may give it to another link."""
 
@@ -62,7 +64,11 @@ class InterfaceNaming:
         self._pending.discard(veth)
 
     async def reserve(self, endpoint: Endpoint, container: Container, others: Iterable[Endpoint]) -> None:
-        """Before ``join``: free the interface's name in the container. Raises OSError and UserError."""
+        """Before ``join``: free the interface's name in the container. Raises OSError and UserError.
+
+        If the interface on docker_gwbridge has that name, this interface *borrows* it (``borrowed_names``),
+        and is pending.
+        """
         name = self.chosen.get(endpoint.veth)
         has_link = partial(docker_routes.has_link, container.reference)
         may_collide = any(_NUMBERED.fullmatch(self.chosen.get(other.veth, "")) for other in others)
@@ -83,14 +89,16 @@ class InterfaceNaming:
         the driver. ``is_attached``: the container also has an interface that Docker does not know of.
         """
         if name := self.chosen.get(endpoint.veth):
-            if name[:-1] and name.endswith("0") and endpoint.veth not in self._pending:
+            is_prefix_and_zero = len(name) > 1 and name.endswith("0")
+            if is_prefix_and_zero and endpoint.veth not in self._pending:
                 return name[:-1]  # Docker appends the 0
             if not is_attached and await self._is_dockers_choice(endpoint.container, name):
                 return DOCKER_PREFIX
             self._pending.add(endpoint.veth)
-            return waiting_name(endpoint.veth)
+            return waiting_name(endpoint.veth)  # the temporary prefix
         if self._has_eth_names(endpoint):
-            if all(map(self._has_eth_names, others)):  # else another interface may be called ``tulle0``
+            # It is pending for its altname, unless another interface may have ``tulle0`` as its name.
+            if all(map(self._has_eth_names, others)):
                 self._pending.add(endpoint.veth)
             return DOCKER_PREFIX
         for other in others:  # remove their altnames: Docker could choose one of them for this interface
@@ -111,6 +119,7 @@ class InterfaceNaming:
         await wait_until(lambda: self._try_to_finish(endpoint), SETUP_TIMEOUT if wait else 0, PAUSE)
 
     async def _try_to_finish(self, endpoint: Endpoint) -> bool:
+        """Returns False while the interface stays pending. After an error, there is no further attempt."""
         async with self._locks.of(endpoint.veth):
             if endpoint.veth not in self._pending:
                 return True

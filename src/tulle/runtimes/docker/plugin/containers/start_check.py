@@ -4,9 +4,10 @@ Docker does not tell a driver which container joins a network, and ``inspect`` b
 starts. But by ``Join``, Docker has stored the endpoint under the container's name, and lists it with the
 network (``createEndpoint`` in moby 28's libnetwork/network.go).
 
-That lookup delays the start, so it is made only if the starting container could be refused:
+That lookup delays the start, so it is made only if the starting container could be refused. That is so in any
+of these cases:
 
-- A container that has no endpoints yet would be refused.
+- A feature would refuse one of the containers that have no endpoints yet.
 - The inventory has not described a container yet.
 - Docker has not listed its containers to this daemon yet.
 
@@ -85,7 +86,10 @@ class StartCheck:
         ]
         self._unconnected = {container.id for container in candidates}
         is_listed = Runtime.DOCKER not in self._inventory.unlisted
-        if is_listed and all(each.is_described and not self._refusal(each) for each in candidates):
+        all_may_start = is_listed and all(
+            each.is_described and not self._refusal(each) for each in candidates
+        )
+        if all_may_start:
             return
         container = await self.identify(request)
         if container is not None and (reason := self._refusal(container)):

@@ -4,10 +4,10 @@ Each copy gets a ``State``. In three states, further facts decide whether the co
 
 - ``MAY_COLLIDE``: the copy works, but uses Docker's IPAM driver. It is replaced unless it is *pinned*: a
   container refers to it by its Docker ID, and would not start on a new copy.
-- ``MAY_SWAP``: the same, but the replacement is less urgent, and stopped containers cannot start for a moment
-  afterwards. So the copy is replaced only if it has stopped containers, no running ones, and other hosts need
-  the network, because only a client on another host outlives a service. ``ipam_change`` replaces a copy on
-  which no container has run.
+- ``MAY_SWAP``: Docker's IPAM driver could give a restarted service the address of another. That only harms
+  clients that outlive the service, so a copy gets this state only if other hosts need the network. The copy
+  is replaced only if it is not pinned, and has stopped containers but no running ones. (``ipam_change``
+  replaces a copy on which no container has run.) Stopped containers cannot start for a moment afterwards.
 - ``JUST_REMOVED``: the cluster network was removed since the previous plan. The copy stays until the next
   plan, because a user may be replacing that network.
 
@@ -115,7 +115,8 @@ class CopyPlanner:
             state = State.MAY_SWAP
         if network is None or state is not State.CURRENT:
             return Copy(record.ident, record.network_id, listed.name, state)
-        state = State.CURRENT if listed.name == self._copies.name_of(network) else State.MISNAMED
+        has_right_name = listed.name == self._copies.name_of(network)
+        state = State.CURRENT if has_right_name else State.MISNAMED
         return Copy(record.ident, network.id, network.name, state)
 
     def _should_change_ipam(self, record: NetworkRecord, listed: ListedNetwork, network: Network) -> bool:
@@ -138,6 +139,6 @@ class CopyPlanner:
         lists its networks only by name.
         """
         created = {summary.id: summary for summary in containers if summary.state == "created"}
-        new = created.keys() - self._unstarted.expired(created)
-        names = {name for container_id in new for name in created[container_id].networks}
+        recent = created.keys() - self._unstarted.expired(created)  # created within ``START_TIME``
+        names = {name for container_id in recent for name in created[container_id].networks}
         return {docker_id for docker_id, network in listed.items() if network.name in names}

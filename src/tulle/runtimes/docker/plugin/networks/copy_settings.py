@@ -55,7 +55,7 @@ def definition(listed: ListedNetwork, record: NetworkRecord, engine: str, in_sha
     if ip_ranges := listed.ip_ranges():
         labels[IP_RANGE] = str(ip_ranges[0])
     # tulle allocates nothing in the lowest quarter of the subnet, unless that is in the cluster's range.
-    if is_default and not in_shared_range and gateway in next(record.subnet.subnets(2)):
+    if is_default and not in_shared_range and gateway in next(record.subnet.subnets(prefixlen_diff=2)):
         labels[HOST_ADDRESS] = str(gateway)
     network = Network(
         name=listed.name,
@@ -107,11 +107,12 @@ def creation_request(network: Network, name: str, driver: str, host_has_ipv6: bo
     gateway = _gateway(network) or declared.gateway
     is_inside = network.ip_range is not None and network.ip_range.subnet_of(network.range)
     ip_range = str(network.ip_range) if is_inside else ""
-    configs = [IpamConfig(network.subnet, gateway, ip_range, declared.auxiliary or None)]
+    configs = [IpamConfig(network.subnet, gateway, ip_range, auxiliary=declared.auxiliary or None)]
     has_ipv6 = network.labels.get(IPV6_LABEL) == "true" and host_has_ipv6
     ipv6_subnet = network.engine_ipv6_subnet
     if has_ipv6 and ipv6_subnet is not None and not ipv6_subnet.overlaps(PREFIX):
-        # Docker takes automatic addresses from the first subnet, and a fixed one from the subnet that has it.
+        # The copy gets two IPv6 subnets: tulle's, and the subnet of the original network. Docker takes
+        # automatic addresses from the first, and a fixed address from the subnet that contains it.
         ipv6 = declared.ipv6 or IpamConfig(str(ipv6_subnet))
         configs.append(IpamConfig(str(subnet_with_prefix(network.range))))
         configs.append(msgspec.structs.replace(ipv6, gateway=ipv6.gateway.partition("/")[0]))

@@ -28,8 +28,10 @@ MAX_DELAY = SWARM_TIMEOUT
 FILE_SHARE = 8
 """Each lease takes a file descriptor. Leases may use 1/8 of the process's limit, so old files may get
 none."""
-READ_TIME, PAUSE = 0.2, 0.005
-"""Seconds to wait for a file that Docker is reading, which cannot be leased, and between two attempts."""
+READ_TIME = 0.2
+"""Seconds to wait for a file that Docker is reading, which cannot be leased meanwhile."""
+PAUSE = 0.005
+"""Seconds between two attempts to lease it."""
 MAX_SIZE = 128 * 1024
 """Larger files are not leased: containerd stores layers beside the manifests and configurations, and most
 layers are larger."""
@@ -52,7 +54,8 @@ async def delayed_containers(engine: Info) -> AsyncIterator[bool]:
         except OSError as error:
             _report(error)
             is_complete = False
-        leases.callback(asyncio.get_running_loop().call_later(MAX_DELAY, leases.close).cancel)
+        time_limit = asyncio.get_running_loop().call_later(MAX_DELAY, leases.close)
+        leases.callback(time_limit.cancel)
         yield is_complete
 
 
@@ -64,13 +67,14 @@ async def _lease_all(paths: list[Path], leases: ExitStack) -> bool:
 
     def lease_remaining() -> bool:
         for path in list(remaining):
-            with suppress(BlockingIOError):
+            with suppress(BlockingIOError):  # Docker has it open, so it remains for the next attempt
                 with suppress(FileNotFoundError):  # its image was just removed
                     leases.callback(os.close, file_leases.lease(path))
                 remaining.remove(path)
         return not remaining
 
-    return await wait_until(lease_remaining, READ_TIME, PAUSE) and 0 < len(paths) <= limit
+    covers_all_images = 0 < len(paths) <= limit
+    return await wait_until(lease_remaining, READ_TIME, PAUSE) and covers_all_images
 
 
 def _image_files(engine: Info) -> list[Path]:

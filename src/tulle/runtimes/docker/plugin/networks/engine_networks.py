@@ -85,10 +85,10 @@ class ListedNetwork(msgspec.Struct, frozen=True, rename="pascal"):
         has_own_ipam = self.ipam.driver in driver_names(driver)
         data = [
             IpamData(
-                SPACE if has_own_ipam else "",  # the address space of tulle's IPAM driver
-                config.subnet,
-                "" if config.gateway == host_address else _with_length(config.gateway, config.subnet),
-                {
+                address_space=SPACE if has_own_ipam else "",
+                pool=config.subnet,
+                gateway="" if config.gateway == host_address else _with_length(config.gateway, config.subnet),
+                aux_addresses={
                     name: _with_length(address, config.subnet)
                     for name, address in (config.auxiliary or {}).items()
                 },

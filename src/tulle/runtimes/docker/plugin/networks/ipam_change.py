@@ -127,10 +127,16 @@ class IpamChange:
         network = self._networks.channel.live.get(record.network_id)
         if network is None or keeps_dockers_ipam(listed, network):
             return False
-        # ``used`` alone would also be true for a new network whose predecessor has just been removed.
-        return not (record.ident in self._records.joined and self._networks.used(network.id))
+        # ``used`` is about the cluster's network. It is also true for a new Docker network whose predecessor
+        # has just been removed, so a container must have joined this Docker network too.
+        has_running_container = record.ident in self._records.joined and self._networks.used(network.id)
+        return not has_running_container
 
     async def _before_start(self, container_id: str) -> None:
+        """Replace the waiting networks of a container that is about to start.
+
+        While ``_is_prepared``, the new network is not in ``_unused`` yet, and may be one of them.
+        """
         if not (self._unused or self._is_prepared):
             return
         names = {
@@ -160,7 +166,7 @@ class IpamChange:
     def _is_free(self, listed: ListedNetwork, containers: Sequence[Summary], all_names: set[str]) -> bool:
         """Whether no container has the network's ID, and none can start on it during the replacement."""
         if listed.id.startswith(tuple(id_references(containers, all_names))):
-            return False
+            return False  # a container was created with its ID
         if any(listed.name in each.networks and not self._starts.holds(each.id) for each in containers):
-            return False
-        return listed.id not in networks_of(containers)
+            return False  # the start of one of its containers is not delayed
+        return listed.id not in networks_of(containers)  # no container has run on it

@@ -64,15 +64,19 @@ class NetworkLifecycle:
         """
         channel = self._networks.channel
         async with self._listing:  # an older list must not replace a newer one
-            in_use = set(filter(channel.hosts.uses, self.needs.needed))
+            in_use = set(filter(channel.hosts.uses, self.needs.needed))  # these have running containers
             copies = {record.ident: record.network_id for record in self._records.all() if record.network_id}
-            asked = {key for key, ident in (self._ids_by_name() | copies).items() if ident not in in_use}
+            # Containers refer to a network by its name or its Docker ID, so ask for both.
+            references = self._ids_by_name() | copies
+            asked = {reference for reference, network_id in references.items() if network_id not in in_use}
             if list_all:
                 containers = await self._engine.containers()
             else:
                 containers = await self._engine.containers_on(asked) if asked else []
-        needed = set(filter(channel.hosts.uses, self.needs.needed))  # the list may be older than an endpoint
-        needed |= set() if list_all else in_use  # if one is no longer in use, another call follows
+        # Read the running containers' networks again: one may have started since Docker made its list.
+        needed = set(filter(channel.hosts.uses, self.needs.needed))
+        # The skipped networks stay needed. If one of them is no longer in use, another call follows.
+        needed |= set() if list_all else in_use
         ids_by_name = self._ids_by_name()
         for container in containers:
             for name, place in container.networks.items():
@@ -102,7 +106,8 @@ class NetworkLifecycle:
         removal = Removal.PRUNE if is_pruned else self._removal_by_name(network, containers)
         if not is_pruned:
             self.needs.forget_if_vacated(network_id)
-        if compose_project(network.labels) and not is_pruned and channel.needs.is_needed_elsewhere(network):
+        may_be_replaced_by_compose = bool(compose_project(network.labels)) and not is_pruned
+        if may_be_replaced_by_compose and channel.needs.is_needed_elsewhere(network):
             self._pending[network_id] = removal, time.monotonic() + REPLACEMENT_TIME
             # Until it is due, treat all containers as running: `up` stops them only to change the network.
             result = outcome(removal, [Need.RUNNING])
@@ -177,8 +182,8 @@ class NetworkLifecycle:
         """
         channel, copied = self._networks.channel, {record.network_id for record in self._records.all()}
         shadowed = channel.shadowed()
-        # Any host removes a network that is superseded or belongs to no engine, after a grace period. The
-        # others are left to the host that has created them.
+        # Any host removes a network that is superseded or belongs to no engine, after a grace period. Other
+        # networks are removed by the host that has created them, as soon as it has no copy of them.
         ownerless = {
             network.id for network in shadowed if channel.is_superseded(network) or not network.engine
         }
@@ -187,4 +192,4 @@ class NetworkLifecycle:
             is_replaced_here = network.engine == self._networks.own_name and network.id not in copied
             if network.id in expired or (is_replaced_here and network.id not in ownerless):
                 self._networks.remove(network)
-        return ownerless != expired
+        return ownerless != expired  # some are still in their grace period

@@ -100,7 +100,8 @@ class NetworkMerger:
         taken = self._networks.channel.hosts.held_elsewhere(winner)
         lower_half = next(winner.range.subnets())  # ``taken`` is only known for this half
         are_free = all(ip in lower_half and ip not in taken for ip in map(IPv4Address, fixed))
-        return are_free and not copy.id.startswith(tuple(modes))
+        needs_docker_id = copy.id.startswith(tuple(modes))
+        return are_free and not needs_docker_id
 
     async def _vacate(self, merge: _Merge) -> None:
         copy = merge.copy

@@ -100,7 +100,9 @@ def depends_on_containers(copies: Sequence[Copy]) -> bool:
     """Whether ``plan`` needs ``with_containers`` or ``starting``. Listing all containers is slow."""
     if any(copy.state in REPLACEABLE for copy in copies):
         return True
-    return _kept(copies, ()) != _kept(copies, {copy.docker_id for copy in copies})
+    kept_if_all_are_empty = _kept(copies, with_containers=())
+    kept_if_all_are_used = _kept(copies, with_containers={copy.docker_id for copy in copies})
+    return kept_if_all_are_empty != kept_if_all_are_used
 
 
 def pinned(copies: Sequence[Copy], id_prefixes: Collection[str]) -> set[str]:
@@ -133,6 +135,7 @@ def compare(
     """Whether a copy is CURRENT, apart from its name, or why the engine must remove or replace it.
 
     ``is_used``: a container of this host is on the network. ``had_endpoint``: one has joined this copy.
+    ``own_name``: this host's name as an ``engine``. ``record.own_ipam``: the copy has tulle's IPAM driver.
     """
     network = channel.live.get(record.network_id)
     if network is None or network.range != record.subnet:
@@ -156,12 +159,11 @@ def _may_collide(network: Network, ip_ranges: Sequence[IPv4Network], channel: Ne
     if pool.num_addresses < MIN_POOL_SIZE:  # other hosts allocate nothing
         return any(address in pool for address in channel.hosts.held_elsewhere(network))
     # ``lowest``: the part of the pool in which Docker's first choices lie, normally its lowest quarter.
-    lower_half, lowest = next(pool.subnets()), next(pool.subnets(2))
+    lower_half, lowest = next(pool.subnets()), next(pool.subnets(prefixlen_diff=2))
     if pool[2] not in lowest:  # in a /29, Docker's first address is in the second quarter
         lowest = lower_half
-    reaches_upper_half = pool == network.range and not all(
-        subnet.subnet_of(lower_half) for subnet in ip_ranges
-    )
+    ranges_are_in_lower_half = all(subnet.subnet_of(lower_half) for subnet in ip_ranges)  # True without any
+    reaches_upper_half = pool == network.range and not ranges_are_in_lower_half
     if reaches_upper_half and channel.hosts.users(network):
         return True
     return any(address in lowest for address in channel.hosts.held_elsewhere(network))

@@ -39,8 +39,10 @@ from tulle.runtimes.docker.plugin.networks.requested_subnets import (
 
 log = logging.getLogger(__name__)
 
-CREATION_TIMEOUT, PAUSE = 15.0, 0.005
-"""Seconds to wait for a network that the engine is still creating, and between two requests."""
+CREATION_TIMEOUT = 15.0
+"""Seconds to wait for a network that the engine is still creating."""
+PAUSE = 0.005
+"""Seconds between two requests for it."""
 
 FIRST_INSPECT_TIMEOUT = 1.0
 """Seconds until a hanging request for a new network is repeated, with the usual timeout."""
@@ -124,7 +126,8 @@ class NetworkPublisher:
         return keeps_id(listed) or self._records.get(listed.id).scope is Scope.UNKNOWN
 
     def _definition(self, listed: ListedNetwork, record: NetworkRecord, generation: int = 0) -> Network:
-        in_shared_range = self._ipam.covers(record.subnet)  # there, each address represents itself
+        """The cluster network that a Docker network would be, with Docker's choices."""
+        in_shared_range = self._ipam.covers(record.subnet)  # its subnet is in the cluster's address range
         wanted = definition(listed, record, self._networks.own_name, in_shared_range)
         if wanted.ip_range is not None and not in_shared_range:
             wanted = msgspec.structs.replace(wanted, labels={**wanted.labels, ALLOCATES_IN_RANGE: "true"})
@@ -149,21 +152,23 @@ class NetworkPublisher:
             # free, and would give it to the next bridge too.
             wanted = self._definition(listed.without_ipv6_subnet(), record, generation)
         is_movable = not requested.ipv4 and not wanted.gateway
-        must_move = is_movable and self._must_move(wanted.range, wanted.name, self._keeps_id(listed))
+        must_move = is_movable and self._must_move(wanted.range, wanted.name, needs_id=self._keeps_id(listed))
         is_tiny = wanted.range.num_addresses < MIN_DIVIDED_SIZE
         lock = self._networks.creation_lock
         # A host without others needs no lock to recover a lost record: the same definition gives the same ID.
         is_confirmed = lock.is_held(listed.id) or (record.scope is Scope.UNKNOWN and not lock.others())
-        if (is_tiny and not is_movable) or (is_confirmed and not must_move):
+        needs_no_confirmation = is_tiny and not is_movable
+        if needs_no_confirmation or (is_confirmed and not must_move):  # form 1
             log.info("Docker's network %s (%s) is available on all hosts", wanted.name, wanted.subnet)
             return self._networks.create(wanted)
-        if self._keeps_id(listed) and not must_move:
+        if self._keeps_id(listed) and not must_move:  # form 2
             log.info("Docker's network %s keeps %s without confirmation", wanted.name, wanted.subnet)
             labels = {**wanted.labels, UNCONFIRMED: "true"}
             return self._networks.create(msgspec.structs.replace(wanted, labels=labels))
-        if not requested.ipv6:  # form 3 drops an IPv6 subnet that Docker has chosen
+        if not requested.ipv6:  # form 3; it always drops an IPv6 subnet that Docker has chosen
             wanted = self._definition(listed.without_ipv6_subnet(), record, generation)
-        if not self._networks.would_be_transient(wanted):  # a transient network ends with its engine's host
+        # A transient network keeps its ``engine``, because it must end with that host.
+        if not self._networks.would_be_transient(wanted):
             wanted = msgspec.structs.replace(wanted, engine="")
         if is_movable:
             pools = configured_pools(self.engine_info, wanted.range) if not is_tiny else []
@@ -196,7 +201,8 @@ class NetworkPublisher:
             try:
                 return await inspect_network(self._engine, ident, timeout)
             except EngineUnreachable as error:
-                if error.kind is not Kind.SILENT or timeout == TIMEOUT:
+                has_retried = timeout == TIMEOUT
+                if error.kind is not Kind.SILENT or has_retried:
                     raise
                 timeout = TIMEOUT
                 return None

@@ -85,7 +85,7 @@ class NetworkRecord(msgspec.Struct, frozen=True, dict=True):
     swarm: str = ""
     """Its name, if a swarm has created it to be isolated."""
     eth_names: bool = False
-    """Its interfaces are named as on a bridge; if not, see ``NetworkLinks``."""
+    """Its interfaces are named ``ethN``, as on a bridge. For the exceptions, see ``NetworkLinks``."""
     ipv6: bool = True
     """Whether its containers get IPv6 addresses. Only for a swarm's network, or a part of the shared one."""
 
@@ -267,8 +267,10 @@ def make_network(
     subnet = plugin_messages.subnet(data.pool or "")
     gateway = plugin_messages.interface(data.gateway).ip if data.gateway else None
     own_ipam = data.address_space == SPACE
-    if gateway == subnet.network_address or (not own_ipam and gateway == subnet.network_address + 1):
-        gateway = None  # our IPAM driver's "none", or Docker's default gateway, which stands for the host
+    means_no_gateway = gateway == subnet.network_address  # tulle's IPAM driver reports that for "none"
+    is_dockers_default = not own_ipam and gateway == subnet.network_address + 1  # it stands for the host
+    if means_no_gateway or is_dockers_default:
+        gateway = None
     return NetworkRecord(
         request.network_id,
         str(subnet),
@@ -281,7 +283,7 @@ def make_network(
             str(plugin_messages.interface(str(aux_address)).ip)
             for aux_address in (data.aux_addresses or {}).values()
         ),
-        isolated=None if own_ipam else "",
+        isolated=None if own_ipam else "",  # the scope is SHARED, or else UNPUBLISHED
         swarm=given.get(SWARM, ""),
         eth_names=True,
         ipv6=ipv6 or bool(request.ipv6) or network_options.ipv6(given, default=False),
@@ -301,12 +303,13 @@ def check_options(request: NetworkCreation, network: NetworkRecord) -> None:
             )
     if request.ipv6 and not network_options.ipv6(given):
         raise UserError(f"--ipv6 (enable_ipv6: true) contradicts {IPV6[0]}=false; leave one of them out")
-    network_options.switch(given, (KEEP_ID,), default=False)
+    network_options.switch(given, (KEEP_ID,), default=False)  # only validates it
     for name, value in given.items():
         if name in (*network_options.ALL, *IGNORED, SWARM, KEEP_ID):
             continue
         default, advice = _FIXED.get(name, ("", "leave it out"))
-        if value.lower() != default and (default, value) != ("true", "1"):
+        is_default = value.lower() == default or (default, value) == ("true", "1")
+        if not is_default:
             raise UserError(f"a tulle network cannot have the option {name[:80]}={value[:60]}: {advice}")
 
 

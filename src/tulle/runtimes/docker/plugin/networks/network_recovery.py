@@ -71,7 +71,8 @@ class NetworkRecovery:
     def _is_wrongly_shared(self, record: NetworkRecord) -> bool:
         """Versions up to 0.12 took an unknown network for a part of the shared network.
 
-        A real part has Docker's IPAM driver only if it is older than isolated networks.
+        A real part has Docker's IPAM driver only if it is older than isolated networks. Such a part also
+        lacks ``eth_names``, and its subnet is in the shared range.
         """
         may_be_old_part = not record.eth_names and self._ipam.covers(record.subnet)
         return record.scope is Scope.SHARED and not record.own_ipam and not may_be_old_part
@@ -96,17 +97,17 @@ class NetworkRecovery:
     async def _decide_alone(self, listed: ListedNetwork, record: NetworkRecord, has_learned: bool) -> None:
         """Rows 2 to 7, for a network that no candidate fits. Raises UserError while it stays unknown."""
         has_candidate = self._networks.channel.find(listed.name) is not None
-        if not (has_learned or has_candidate or listed.name == self._driver):
+        if not (has_learned or has_candidate or listed.name == self._driver):  # row 2
             raise UserError("its record was lost, and no other host has reported it yet")
-        if self._may_be_shared(listed, record):
+        if self._may_be_shared(listed, record):  # row 3
             self._records.add(msgspec.structs.replace(record, isolated=None))  # its scope becomes SHARED
-        elif has_candidate:
+        elif has_candidate:  # row 4
             raise UserError("its record was lost, and on other hosts it is not internal, or not default-deny")
-        elif not record.own_ipam:
+        elif not record.own_ipam:  # row 5
             self._publisher.publish_listed(listed)
-        elif self._networks.creation_lock.others():
+        elif self._networks.creation_lock.others():  # row 6
             raise UserError("its record was lost, and no other host has it")
-        else:
+        else:  # row 7
             self._publisher.publish_lost(listed)
 
     def _best_candidate(self, listed: ListedNetwork, record: NetworkRecord) -> Network | None:

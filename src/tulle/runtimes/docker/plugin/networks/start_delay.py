@@ -28,8 +28,10 @@ from tulle.runtimes.docker.plugin.networks.creation_delay import MAX_DELAY
 
 log = logging.getLogger(__name__)
 
-READ_TIME, PAUSE = 1.0, 0.001
-"""Seconds to wait until Docker has read a file that is to be leased again, and between two attempts."""
+READ_TIME = 1.0
+"""Seconds to wait until Docker has read a file that is to be leased again."""
+PAUSE = 0.001
+"""Seconds between two attempts to lease it."""
 
 
 class StartDelay:
@@ -88,6 +90,7 @@ class StartDelay:
             return False
 
     def _follow_directory(self) -> None:
+        """Lease the files of the containers that Docker has created, and release those of removed ones."""
         for container_id, is_new in self._watch.changes() if self._watch is not None else ():
             if is_new:
                 if self._lease(container_id, is_new=True) and self._uses_layers:
@@ -126,6 +129,7 @@ class StartDelay:
                 self._tasks.spawn(self._serve(container_id))
 
     async def _serve(self, container_id: str) -> None:
+        """Call ``before_start`` while Docker waits for the leased file, and then let Docker continue."""
         may_be_creation = container_id in self._unmounted
         limit = asyncio.get_running_loop().call_later(MAX_DELAY, self._release, container_id)
         try:
@@ -136,5 +140,5 @@ class StartDelay:
             limit.cancel()
             self._waiting.remove(container_id)
             self._release(container_id)
-        if may_be_creation:  # then the start is still to come
+        if may_be_creation:  # Docker has opened the file to create the container, so delay its start too
             await wait_until(lambda: self._lease(container_id), READ_TIME, PAUSE)

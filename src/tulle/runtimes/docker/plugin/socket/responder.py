@@ -71,9 +71,9 @@ MAX_REASON_SIZE = 200
 """Bytes of the reason why a daemon cannot get the socket."""
 
 _LOCK_RETRY_DELAY = 0.05
-_UCRED_SIZE = 12
-_TIMEOUT = 10.0
-_DAEMON_TIMEOUT = 60.0
+_UCRED_SIZE = 12  # bytes of ``struct ucred``: pid, uid and gid
+_TIMEOUT = 10.0  # seconds for Docker to send its request
+_DAEMON_TIMEOUT = 60.0  # seconds for a daemon to respond to a forwarded request
 _MAX_BODY_SIZE = 1 << 20
 
 
@@ -155,7 +155,7 @@ class Responder:
             ready = [key.fileobj for key, _ in self._selector.select(CHECK_INTERVAL)]
             if not ready:
                 if _inode_of(self._lease_path) not in (None, self._lease_inode):
-                    return
+                    return  # another responder has bound LEASE
                 self._restore_files()
             elif self._borrower in ready:  # handle one socket per pass: each can replace the others
                 if self._has_received_end():
@@ -182,6 +182,11 @@ class Responder:
         return new
 
     def _lend(self) -> None:
+        """Accept a daemon's connection to LEASE, and send it the socket.
+
+        If another daemon has the socket, the connection is closed without a message. After an error, the
+        message is the reason.
+        """
         try:
             borrower, _ = self._lease_listener.accept()
         except OSError:  # the client has disconnected
@@ -265,7 +270,10 @@ def _is_locked(listener: socket.socket) -> bool:
 
 
 def _listens_at(listener: socket.socket, path: str) -> bool:
-    """Whether the file belongs to this socket. systemd keeps passing a socket whose file was replaced."""
+    """Whether the file belongs to this socket. systemd keeps passing a socket whose file was replaced.
+
+    This connects to the file, and compares the process that listens there with the creator of ``listener``.
+    """
     creator = socket.SOL_SOCKET, socket.SO_PEERCRED, _UCRED_SIZE  # the process that called ``listen``
     with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_NONBLOCK) as probe:
         try:

@@ -121,14 +121,14 @@ async def borrow(path: Path, lease: Path) -> Lease:
 
 
 async def _request(path: Path, lease: Path) -> tuple[socket.socket, socket.socket]:
-    """The listening socket, and the connection to the responder."""
+    """The listening socket, and the connection to the responder, which is started if none runs."""
     lender = await _connect(lease)
     if lender is None:
         await asyncio.to_thread(_start, path, lease)
         lender = await _connect(lease)
     if lender is None:
         raise UserError(f"Docker's plugin socket {path} is not available", 503)
-    listener = await asyncio.to_thread(_received, lender)
+    listener = await asyncio.to_thread(_received, lender)  # the socket, or the reason why there is none
     if isinstance(listener, socket.socket):
         try:
             _link_names(path, Path(listener.getsockname()))
