@@ -1,7 +1,9 @@
 """Connects the claims to the daemon: refuses starts, marks the records of second copies, and reports
 problems.
 
-The package's docstring explains claims, and lists the parts that this feature creates.
+A *claim* says that a Compose project's name, data or port belongs to one host or project. A *second copy* is
+a container that runs although another host has its service's data. The package's docstring explains both, and
+lists the parts that this feature creates.
 """
 
 from collections.abc import Iterable
@@ -58,9 +60,11 @@ class Claims(Feature):
         if (blocked := self._blocked(container)) is None:
             return ""
         siblings = self._observer.containers(project)
-        up = refusals.project_up(container)
-        first = refusals.first_step(container, up, [] if up else self._startable(container))
-        return refusals.data_elsewhere(container, *blocked, siblings, first, self._ledger)
+        project_up = refusals.project_up(container)
+        first_step = refusals.first_step(
+            container, project_up, [] if project_up else self._startable(container)
+        )
+        return refusals.data_elsewhere(container, *blocked, siblings, first_step, self._ledger)
 
     def _blocked(self, container: ContainerInfo) -> tuple[LocalContainer, Obstacle] | None:
         """The container, or a sidecar of it, that must not start here, and why; None if all may start.
@@ -84,8 +88,9 @@ class Claims(Feature):
         other_refusal = start_refusal([feature for feature in self._core.features if feature is not self])
         for local in self._observer.containers(project_of(refused)):
             if not local.is_one_off and (container := self._inventory.get(local.id)) is not None:
-                owner = self._inventory.network_owner(container) or container
-                (blocked if self._blocked(owner) or other_refusal(owner) else allowed).add(local.service)
+                owner = self._inventory.network_owner(container) or container  # a sidecar needs its owner
+                is_refused = self._blocked(owner) or other_refusal(owner)
+                (blocked if is_refused else allowed).add(local.service)
         return sorted(allowed - blocked)
 
     def complete_record(self, container: ContainerInfo, record: ContainerRecord) -> ContainerRecord:
@@ -93,8 +98,11 @@ class Claims(Feature):
             self._own.request(container.labels.project)
         if not record.runs or not (project_of(container) or self._inventory.sidecars_of(container)):
             return record
-        read = (mount.volume for mount in container.other_mounts or () if mount.is_named_volume)
-        return structs.replace(record, is_second_copy=self._copies.is_cut_off(container), volumes=tuple(read))
+        # The named volumes in which it keeps no data. Volumes with data are in the claims.
+        named = (mount.volume for mount in container.other_mounts or () if mount.is_named_volume)
+        return structs.replace(
+            record, is_second_copy=self._copies.is_cut_off(container), volumes=tuple(named)
+        )
 
     def container_changed(self, before: ContainerInfo | None, after: ContainerInfo | None) -> None:
         self._own.container_changed(before, after)

@@ -64,8 +64,9 @@ def _parsed(values: Mapping[str, str]) -> dict[str, object]:
 
 
 def _decoded(value: bytes) -> dict[str, object]:
+    """The options in a record. Raises MsgspecError or UserError if it is damaged."""
     texts = msgspec.json.decode(value, type=dict[str, str])
-    msgspec.convert(texts.get(_PROVISIONAL), Missing | None)
+    msgspec.convert(texts.get(_PROVISIONAL), Missing | None)  # only validates it
     return _parsed(texts)
 
 
@@ -105,9 +106,9 @@ def with_inherited(options: LaunchOptions, records: Sequence[Record]) -> LaunchO
     stored = _parsed(OMITTED | _texts(records))
     if options.kubernetes:  # the substitute for a damaged record must not take IPv6 from pods
         stored["container_ipv6"] = ALWAYS
-    missing = {field: value for field, value in stored.items() if field not in options.given}
+    inherited = {field: value for field, value in stored.items() if field not in options.given}
     awaits = what_is_missing(records) is not None and "published_addresses" not in options.given
-    return replace(options, awaits_port_limits=awaits, **missing)  # type: ignore[arg-type]
+    return replace(options, awaits_port_limits=awaits, **inherited)  # type: ignore[arg-type]
 
 
 async def inherit(options: LaunchOptions, password: bytes | None) -> Record:
@@ -157,7 +158,11 @@ def _record(values: dict[str, str], options: LaunchOptions) -> Record:
 
 
 def _ask_peers(peers: Sequence[str], options: LaunchOptions, password: bytes | None) -> dict[str, str]:
-    """The values for the record: those of the first tulle host that responds, or else defaults."""
+    """The values for the record: those of the first tulle host that responds, or else defaults.
+
+    The defaults are ``fallback``, and are provisional unless ``missing`` is None. Both change if a peer sends
+    invalid options, or runs Weave Net, which responds without options.
+    """
     deadline = time.monotonic() + _ASKING_TIME
     # An upgraded host gets here only after it has lost its state, as when a managed plugin is replaced by a
     # new version. It keeps the behaviour of the earlier release.

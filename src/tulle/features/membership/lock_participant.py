@@ -43,8 +43,10 @@ from tulle.mesh.peername import PeerName
 
 log = logging.getLogger(__name__)
 
-_PROBE_TIMEOUT, _PAUSE = 4.0, 0.2
-"""Seconds for which the sleeve is probed before its port counts as blocked, and between two probes."""
+_PROBE_TIMEOUT = 4.0
+"""Seconds for which the sleeve is probed before its port counts as blocked."""
+_PAUSE = 0.2
+"""Seconds between two probes."""
 
 _RESTART_DELAY = 0.3
 """Seconds until a daemon stops, so that messages that it forwards have left."""
@@ -125,7 +127,10 @@ class Participant:
                 raise UserError(str(error), 507) from None
 
     def _blocked_neighbours(self, trusted: Sequence[IPv4Network | IPv6Network]) -> list[str]:
-        """The neighbours that the sleeve does not reach, although another transport does."""
+        """The neighbours that the sleeve does not reach, although another transport does.
+
+        Neighbours in the ``trusted`` subnets are left out, because their traffic stays unencrypted.
+        """
         at, node = now().mono, self._node
         return [
             link.nickname or str(link.peer)
@@ -142,7 +147,7 @@ class Participant:
     async def _handle_messages(self) -> None:
         while True:
             message = await self.channel.messages.get()
-            if self._node.members is not None:
+            if self._node.members is not None:  # the cluster is encrypted already
                 continue
             if message.kind == OFFER:
                 self.channel.send(message.peer, ANSWER, message.number, self._accept(message))

@@ -59,7 +59,8 @@ def plan_lock(survey: Survey, without: Sequence[str], host_of: Callable[[PeerNam
         return host_of(peer).display_name
 
     # A host that has failed the survey is off only if it has also lost its route: it has just stopped.
-    off = survey.stored_keys.keys() - survey.ready.keys() - (survey.failed.keys() & survey.reachable)
+    failed_while_running = survey.failed.keys() & survey.reachable
+    off = survey.stored_keys.keys() - survey.ready.keys() - failed_while_running
     outside = {peer: why for peer, why in survey.failed.items() if peer not in off}
     keys = {peer: response.key for peer, response in survey.ready.items() if peer != survey.me}
     keys |= {peer: survey.stored_keys[peer] for peer in off}
@@ -67,12 +68,12 @@ def plan_lock(survey: Survey, without: Sequence[str], host_of: Callable[[PeerNam
     left_out = [find_among(text, candidates).id for text in without]
     members = {peer: keys[peer] for peer in sorted(keys, key=name_of) if peer not in left_out}
     report = Locked(
-        [_listed(host_of(peer), peer in off) for peer in (survey.me, *members)],
-        [f"{name_of(peer)}: {why}" for peer, why in outside.items() if peer not in left_out],
-        [name_of(peer) for peer in left_out],
-        _blocked_pairs(survey.ready, set(left_out), host_of),
+        members=[_listed(host_of(peer), peer in off) for peer in (survey.me, *members)],
+        outside=[f"{name_of(peer)}: {why}" for peer, why in outside.items() if peer not in left_out],
+        left_out=[name_of(peer) for peer in left_out],
+        blocked=_blocked_pairs(survey.ready, set(left_out), host_of),
     )
-    return LockPlan(members, members.keys() - off, {*outside, *left_out}, report)
+    return LockPlan(members, present=members.keys() - off, excluded={*outside, *left_out}, report=report)
 
 
 def _listed(host: Host, is_off: bool) -> LockedHost:

@@ -6,8 +6,8 @@ For each address in use here, ``reconcile`` asks the host that owns that part of
 address that the owner denies, or does not grant in time, is replaced. On a Docker network, Docker reconnects
 the container (``_reconnect``); otherwise tulle changes the address itself (``_change``).
 
-On an isolated network, IPAM may have allocated an address of the reserve, while the container has the
-corresponding address of the network's subnet. ``_as_shown`` translates the first into the second.
+On an isolated network, the address that IPAM has *allocated* may be in the reserve, while the container has
+the corresponding address of the network's subnet. ``_in_container`` translates the first into the second.
 """
 
 import asyncio
@@ -73,28 +73,28 @@ class Readdressing:
             log.info("new address: %s", line)
         return lines
 
-    async def _replace(self, holder: str, address: IPv4Address) -> list[str]:
-        if holder == EXPOSED_HOST:
-            return [f"this host: {address} -> {new.ip}" for new in await self._exposures.replace(address)]
-        on_network, shown = self._as_shown(holder, address)
+    async def _replace(self, holder: str, allocated: IPv4Address) -> list[str]:
+        if holder == EXPOSED_HOST:  # the host's own address, from `daemon expose`
+            return [f"this host: {allocated} -> {new.ip}" for new in await self._exposures.replace(allocated)]
+        on_network, old = self._in_container(holder, allocated)
         endpoints = self._containers.endpoints.on(on_network)
-        endpoint = next((endpoint for endpoint in endpoints if shown in endpoint.addresses), None)
+        endpoint = next((endpoint for endpoint in endpoints if old in endpoint.addresses), None)
         if endpoint is None:  # no container uses the address now
             # The names go first, because after the release, an ephemeral host may let traffic pass again.
-            self._names.address_gone(holder, shown.ip)
-            self._addresses.release(holder, shown.ip)
-            self._addresses.release(holder, address)
+            self._names.address_gone(holder, old.ip)
+            self._addresses.release(holder, old.ip)
+            self._addresses.release(holder, allocated)
             return []
         names, network = self._names.of(holder), endpoint.network.name
         name = container_name(endpoint.container.id or holder, "", names, self._names.domain, network)
         if endpoint.engine.moves_interface:  # on a network of the Docker driver
-            new = await self._reconnect(endpoint, shown.ip)
+            new = await self._reconnect(endpoint, old.ip)
         else:
-            new = str((await self._change(endpoint, shown)).ip)
-            self._addresses.release(holder, address)  # on an isolated network, the address in the reserve
+            new = str((await self._change(endpoint, old)).ip)
+            self._addresses.release(holder, allocated)  # on an isolated network, the address in the reserve
         name += f" on {network}" if endpoint.network.isolated else ""
         restart = "; restart it if it publishes ports" if endpoint.engine == CNI else ""
-        return [f"{name}: {shown.ip} -> {new}{restart}"]
+        return [f"{name}: {old.ip} -> {new}{restart}"]
 
     async def _reconnect(self, endpoint: Endpoint, former: IPv4Address) -> str:
         """Have Docker reconnect a container, and return its new address. Raises UserError.
@@ -109,12 +109,13 @@ class Readdressing:
             self._got_same_address.add((endpoint.container.id, former))
         raise UserError("Docker gave the container the same address again")
 
-    def _as_shown(self, holder: str, address: IPv4Address) -> tuple[Network, IPv4Interface]:
+    def _in_container(self, holder: str, address: IPv4Address) -> tuple[Network, IPv4Interface]:
         """The network of an address that IPAM has allocated, and the address that the container has for it.
         They differ if the allocated address is in the reserve."""
-        networks, allocated = self._containers.networks.addresses, self._addresses.held_by(holder)
-        for network, in_container in networks.by_network(allocated):
-            allocations = networks.held_for(network, allocated) if network.isolated else in_container
+        networks, held = self._containers.networks.addresses, self._addresses.held_by(holder)
+        for network, in_container in networks.by_network(held):
+            # On an isolated network, these include the addresses in the reserve.
+            allocations = networks.held_for(network, held) if network.isolated else in_container
             if address in (interface.ip for interface in allocations):
                 return network, next((own for own in in_container if own.ip == address), in_container[0])
         return SHARED, IPv4Interface(address)
@@ -134,10 +135,10 @@ class Readdressing:
         """Find a free address by allocating one for a temporary holder, and releasing it. IPAM would give
         the container's own holder its former address again.
         """
-        other = f"replacement:{secrets.token_hex(4)}"
+        temporary = f"replacement:{secrets.token_hex(4)}"
         if network.isolated:
-            found = await self._containers.networks.addresses.allocate(network, other)
+            found = await self._containers.networks.addresses.allocate(network, temporary)
         else:
-            found = await self._addresses.allocate(other, former.network)
-        self._addresses.release(other, None)
+            found = await self._addresses.allocate(temporary, former.network)
+        self._addresses.release(temporary, None)
         return found

@@ -96,7 +96,8 @@ class PolicyStore:
         if policy.command is None or not is_engine_id(ident):
             return [ident]
         outside_docker = (other for other, stored in self._known.items() if not stored.in_docker)
-        return [other for other in outside_docker if other not in running][:-MAX_KEPT]
+        stopped = [other for other in outside_docker if other not in running]  # the oldest first
+        return stopped[:-MAX_KEPT]
 
     def obsolete_after_listing(self, exists: Callable[[str], bool]) -> list[str]:
         """The containers that Docker has removed while no daemon ran. Docker must have listed all containers.
@@ -109,7 +110,7 @@ class PolicyStore:
         return [ident for ident, stored in self._known.items() if stored.in_docker and not exists(ident)]
 
     def _remember(self, ident: str, given: StoredPolicy) -> None:
-        self._known.pop(ident, None)
+        self._known.pop(ident, None)  # so that a changed record moves to the end
         if given != NOTHING:
             self._known[ident] = given
         if given.in_docker and given.text is not None:

@@ -66,7 +66,7 @@ class DockerFirewall(Feature):
         return [Problem(Code.SETTING_UNAPPLIED, facts, remedy)]
 
     async def differences(self, complete: bool) -> list[Difference]:
-        """Only requests an update if the administrator's rules may have changed."""
+        """Reports no differences, but requests an update if the administrator's rules may have changed."""
         if self._gwbridge.by_veth and self._firewall.foreign.tables is not self._read_tables:
             self._check.request()
         return []
@@ -85,7 +85,9 @@ class DockerFirewall(Feature):
             elif choice.ignored_rule:
                 self._ignored.append(_ignored(choice, container))
         commands = docker_user.commands(wanted, (self._firewall.config.bridge, *self._firewall.uplinks))
-        if wanted:  # the accept rule comes first, so that Docker's chains drop no packet meanwhile
+        # ``set_docker_ports`` switches a rule that accepts these packets. It is added before the table, and
+        # removed after it, so that Docker's chains drop no packet meanwhile.
+        if wanted:
             await self._firewall.set_docker_ports(True)
         await self._table.want(commands)
         await self._firewall.set_docker_ports(bool(wanted))

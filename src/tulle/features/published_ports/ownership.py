@@ -38,7 +38,8 @@ class PortOwnership:
     def claims_changed(self) -> None:
         """Rebuild the records of the backends that must begin or stop waiting."""
         for record, _, backend in self._backends():
-            if (backend.place == WAITING) != (self._blocking(backend, record) is not None):
+            is_waiting, must_wait = backend.place == WAITING, self._blocking(backend, record) is not None
+            if is_waiting != must_wait:
                 self._records.refresh(record.id)
 
     def refusal(self, container: ContainerInfo) -> str:
@@ -79,6 +80,7 @@ class PortOwnership:
         ]
 
     def _remedy(self, port: Port, project: str, owner: str) -> str:
+        """Advice for a container of ``project`` that wants the port of ``owner``. Either may be ""."""
         other_port = f"choose another port in the label {LABEL}"
         option = f"--port {shell_word(new_claim(port, project).subject)}"
         if self._node.hosts[self._me].role is Role.EPHEMERAL:  # it can neither make nor end a claim
@@ -97,6 +99,7 @@ class PortOwnership:
         return record is not None and record.runs
 
     def _blocking(self, backend: BackendPort, record: ContainerRecord) -> Claim | None:
+        """The claim because of which a backend must wait, if there is one."""
         port = port_in(backend.port)
         return self._channel.port_owners.blocking(port, record.project, self._me) if port else None
 

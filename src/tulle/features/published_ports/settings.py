@@ -46,7 +46,8 @@ class PortSettings:
         await self._catch_up()
         if not self._planner.open_ports.has_address(port.address):
             return Cause.OTHER_ADDRESS.value
-        return "" if parts_outside(port, self._planner.open_ports.closed()) else Cause.CLOSED.value
+        open_parts = parts_outside(port, self._planner.open_ports.closed())
+        return "" if open_parts else Cause.CLOSED.value
 
     def is_published(self, wanted: PublishedPort) -> bool:
         return wanted in self._settings()

@@ -75,8 +75,9 @@ class ServiceRoutes:
         if not all(container.is_described for container in containers):
             raise UserError(f"Docker has not described all containers of {project[:80]} yet; try again", 503)
         services = {container.id: existing_service(container, self._inventory) for container in containers}
-        tied = [{one.name for one in group} for group in groups(list(services.values()))]
-        names = set[str]().union(*(group for group in tied if service in group))
+        # Each group has the names of services that must run on the same host.
+        all_groups = [{one.name for one in group} for group in groups(list(services.values()))]
+        moving = set[str]().union(*(group for group in all_groups if service in group))
         owners = directory.owners(project)
 
         def mounted(mount: Mount) -> MountedData:
@@ -86,7 +87,7 @@ class ServiceRoutes:
         members = [
             Member(ident, one.name, list(map(mounted, one.mounts)), one.is_replicated)
             for ident, one in services.items()
-            if one.name in names
+            if one.name in moving
         ]
         group = Group(
             peer=format_name(me.id),
@@ -94,7 +95,7 @@ class ServiceRoutes:
             is_ephemeral=me.is_ephemeral,
             connected=[format_name(host.id) for host in directory.hosts() if host.connected],
             members=sorted(members, key=lambda member: member.service),
-            owners={
+            owners={  # reversed, so that the first claim of each service overwrites the others
                 claim.service: format_name(claim.host) for claim in reversed(directory.data_claims(project))
             },
         )

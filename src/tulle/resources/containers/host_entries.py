@@ -57,8 +57,10 @@ class HostEntries:
                     changes[key] = None
         for key, entry in entries.items():
             known = self.entries.get(key)
-            is_newer = entry.version > self.floor if known is None else entry > known
-            if is_newer and (entry.body or entry.version > new_floor):
+            # An unknown entry at or below the floor is not new: it was deleted here.
+            is_newer = (entry.version > self.floor) if known is None else (entry > known)
+            is_worth_storing = entry.body or entry.version > new_floor  # a tombstone only above the floor
+            if is_newer and is_worth_storing:
                 changes[key] = entry
             elif is_newer and known is not None:  # the floor makes this tombstone unnecessary
                 changes[key] = None
