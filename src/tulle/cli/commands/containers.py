@@ -152,7 +152,8 @@ def _add_addresses(client: Client, route: str, body: dict[str, Any], as_json: bo
     response = _post(client, route, body)
     after = _attached(client) if as_json else []
     holders = [holder for holder in after if {*holder["Addresses"]} & {*response["addresses"]}]
-    say_addresses(response, as_json, modified=not holders or any(holder not in before for holder in holders))
+    is_unchanged = bool(holders) and all(holder in before for holder in holders)
+    say_addresses(response, as_json, modified=not is_unchanged)
 
 
 def _attached(client: Client) -> list[dict[str, Any]]:

@@ -60,7 +60,7 @@ def add(
 @pass_session
 def remove(session: Session, internet: bool, network: str | None, subnet: str | None, as_json: bool) -> None:
     """Remove the gateways of a SUBNET. Containers then reach it through their own hosts."""
-    if internet == (subnet is not None):
+    if internet == (subnet is not None):  # both or neither
         raise click.UsageError(_SUBNET_OR_INTERNET)
     subnet = "internet" if subnet is None else subnet
     checked(parse_outside, subnet)

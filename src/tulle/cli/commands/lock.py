@@ -15,8 +15,10 @@ from tulle.cli.flags import as_one_text
 from tulle.cli.session import Session, inform, json_option, list_option, note, pass_session, say_result
 from tulle.errors import UserError
 
-PAUSE, RECONNECT_TIMEOUT = 0.2, 30.0
-"""Seconds between polls, and the seconds in which the hosts should reconnect."""
+PAUSE = 0.2
+"""Seconds between polls."""
+RECONNECT_TIMEOUT = 30.0
+"""Seconds in which the hosts should reconnect."""
 
 
 @click.command()

@@ -122,9 +122,9 @@ def _show_response(response: Any) -> None:
 def _policies(containers: Iterable[Any]) -> dict[object, object]:
     """Each container's allow rules and their origin, for comparing; None for a container that accepts all."""
     return {
-        (listed["host"], listed["network"], listed["address"]): (listed["allow"], listed["origin"])
-        if listed["allow"] is not None
-        else None
+        (listed["host"], listed["network"], listed["address"]): (
+            None if listed["allow"] is None else (listed["allow"], listed["origin"])
+        )
         for listed in containers
     }
 

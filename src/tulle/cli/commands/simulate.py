@@ -38,8 +38,8 @@ class Share(click.ParamType[float]):
     def convert(self, value: object, param: click.Parameter | None, ctx: click.Context | None) -> float:
         """Convert to a number from 0 to 1."""
         match = _SHARE.match(str(value))
-        share = float(match[1]) / (100 if match[2] else 1) if match else 2.0  # 2.0 is refused
-        if share > 1:
+        share = float(match[1]) / (100 if match[2] else 1) if match else None
+        if share is None or share > 1:
             self.fail(f"{value!r} is not a share; write it like 40% or 0.4", param, ctx)
         return share
 
@@ -117,7 +117,7 @@ def simulate(
         raise click.UsageError("--seeds is for scenarios; with --peers, give another --seed for another run")
     if peers is not None and partition and round(peers * partition) in (0, peers):
         raise click.UsageError(f"--partition: that share of {peers} hosts leaves all of them on one side")
-    if (peers is not None) + bool(scenarios) + everything != 1:
+    if [peers is not None, bool(scenarios), everything].count(True) != 1:
         raise click.UsageError("give either scenarios (see --list), or --all, or --peers")
     path = _writable(report)
     if peers is not None:

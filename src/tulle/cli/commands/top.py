@@ -89,8 +89,11 @@ def host_rows(hosts: Any) -> list[Row]:
 def table(rows: list[Row]) -> str:
     """The rows below their header. Names come last, because they can be long."""
     rows = [_TITLES, *rows]
-    sent, received, who, _ = (max(len(row[column]) for row in rows) for column in range(4))
-    return "\n".join(f"{row[0]:>{sent}}  {row[1]:>{received}}  {row[2]:<{who}}  {row[3]}" for row in rows)
+    sent_width, received_width, who_width = (max(len(row[column]) for row in rows) for column in range(3))
+    return "\n".join(
+        f"{sent:>{sent_width}}  {received:>{received_width}}  {who:<{who_width}}  {partner}"
+        for sent, received, who, partner in rows
+    )
 
 
 def _row(rates: Any, who: str, partner: str) -> Row:

@@ -50,7 +50,10 @@ def trace(session: Session, start: str, end: str, port: int | None, udp: bool, a
     if as_json:
         say_json(result)
     else:
-        target = f"{'UDP ' * udp}port {port} of {end}" if port is not None else f"{end}{'/udp' * udp}"
+        if port is not None:
+            target = f"UDP port {port} of {end}" if udp else f"port {port} of {end}"
+        else:
+            target = f"{end}/udp" if udp else end
         last_line = escape_line(verdict(start, target, result["reached"], result["steps"]))
         say(f"{table(result['steps'])}\n{tested(result)}{last_line}")
     return 0 if result["reached"] else NOT_REACHED
@@ -67,20 +70,25 @@ def table(steps: Sequence[Mapping[str, Any]]) -> str:
     width, remarks = max(map(len, hops)), map("; ".join, remarks_at.values())
     lines = [f"{hop:<{width}}   {text}" for hop, text in zip(hops, remarks, strict=True)]
     advice = dict.fromkeys(step["advice"] for step in steps if step["advice"])
-    lines += [*([""] if advice else []), *(f" * {line}" for line in advice), ""]
+    if advice:
+        lines += ["", *(f" * {line}" for line in advice)]
+    lines.append("")
     return "\n".join(map(escape_line, lines))
 
 
 def tested(result: Mapping[str, Any]) -> str:
-    """A line with the containers that were tested, if the user gave a service name or alias; otherwise ""."""
+    """A line with the containers that were tested, if the user gave a service name or alias; otherwise "".
+
+    Only such an end has an ``own_name``: the name of the container that the trace has chosen.
+    """
     ends = [result[key] for key in ("start", "end") if result.get(key)]
     if len(ends) < 2 or not any(end.get("own_name") for end in ends):
         return ""
-    start, end = (
+    source, target = (
         f"{end.get('own_name') or end['name']} on {end['host']}" if end.get("container") else end["name"]
         for end in ends
     )
-    return escape_line(f"Tested from {start} to {end}.") + "\n"
+    return escape_line(f"Tested from {source} to {target}.") + "\n"
 
 
 def verdict(start: str, target: str, reached: bool, steps: Sequence[Mapping[str, Any]]) -> str:
@@ -91,6 +99,7 @@ def verdict(start: str, target: str, reached: bool, steps: Sequence[Mapping[str,
     # If the trace failed at an address that no container or host has, that address may be external. No packet
     # was sent to it, so it may well be reachable.
     is_address = failed is not None and parse_ip_address(failed) is not None
-    if failed is None or (is_address and not any(step["detail"] for step in steps)):
+    may_be_external = is_address and not any(step["detail"] for step in steps)
+    if failed is None or may_be_external:
         return f"It is unknown whether {target} is reachable from {start}: the test is incomplete."
     return f"{target} is unreachable from {start}: the trace failed at {failed}."

@@ -45,7 +45,7 @@ def check_this_host(session: Session, as_json: bool) -> int:
         say_json(msgspec.to_builtins(result))
     else:
         say(as_text({Shell.name: result.findings}))
-    return int(bool(result.findings))
+    return 1 if result.findings else 0
 
 
 def _variables(session: Session) -> dict[str, str]:

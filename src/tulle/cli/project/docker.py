@@ -39,7 +39,7 @@ def inspect[Found](kind: str, names: Sequence[str], shape: type[Found]) -> list[
     done = run("docker", kind, "inspect", "--", *names, check=False)
     found = msgspec.json.decode(done.stdout.strip() or "[]")
     if len(found) < len(names):
-        run("docker", "version")  # the exit status is the same if the engine is down
+        run("docker", "version")  # raises UserError if the cause is an engine that is down
     return [msgspec.convert(each, shape) for each in found]
 
 
@@ -74,7 +74,7 @@ class _State(msgspec.Struct, frozen=True, rename="pascal"):
 
     @property
     def has_run(self) -> bool:
-        return not self.started_at.startswith("0001-")
+        return not self.started_at.startswith("0001-")  # Go's zero time
 
 
 class _ContainerMount(msgspec.Struct, frozen=True, rename="pascal"):
@@ -216,7 +216,7 @@ class Project(msgspec.Struct, frozen=True):
             return MountSpec(target=mount.target, source=mount.source, read_only=mount.read_only)
         defined = self.volumes.get(mount.source, _Volume(mount.source))
         volume = existing.get(defined.name) or DockerVolume(
-            defined.name, "", defined.driver, defined.driver_opts
+            defined.name, driver=defined.driver, options=defined.driver_opts
         )
         return MountSpec(
             target=mount.target,
@@ -229,6 +229,7 @@ class Project(msgspec.Struct, frozen=True):
 
 
 def _attached_to(service: ComposeService) -> list[str]:
+    """The other services whose namespaces or volumes a service shares."""
     modes = service.network_mode, service.ipc, service.pid
     names = [mode.removeprefix("service:") for mode in modes if mode.startswith("service:")]
     return names + [
