@@ -1,5 +1,6 @@
 """Runs inside the daemons of the census: counts their objects at a signal, and shortens some limits."""
 
+import asyncio
 import gc
 import json
 import os
@@ -20,6 +21,12 @@ def size(collection: Any, depth: int = 2) -> int:
     return len(collection) + sum(size(value, depth - 1) for value in values if isinstance(value, COLLECTIONS))
 
 
+def without_cancelled_timers(loop: Any) -> list[asyncio.TimerHandle]:
+    """The loop keeps a cancelled timer until it is due, unless most of over 100 timers are cancelled
+    (``BaseEventLoop._run_once``). So these have a bound, and only the others can leak."""
+    return [timer for timer in loop._scheduled if not timer.cancelled()]
+
+
 def count_objects(*_signal: object) -> None:
     """Each collection is counted under the class or module that has it."""
     gc.unfreeze()  # frozen objects are not listed
@@ -33,11 +40,16 @@ def count_objects(*_signal: object) -> None:
         owner = thing.__name__ if kind is ModuleType else f"{kind.__module__}.{kind.__name__}"
         if not owner.startswith(("tulle", "asyncio", "_asyncio")):
             continue
+        if isinstance(thing, asyncio.TimerHandle) and thing.cancelled():
+            continue
         owner = owner.removeprefix("tulle.")
         counts[owner] += 1
         for name in [*getattr(thing, "__dict__", ()), *getattr(kind, "__slots__", ())]:
             if isinstance(value := getattr(thing, name, None), COLLECTIONS):
-                counts[f"{owner}.{name}"] += size(value)
+                is_timer_queue = isinstance(thing, asyncio.BaseEventLoop) and name == "_scheduled"
+                counts[f"{owner}.{name}"] += size(
+                    without_cancelled_timers(thing) if is_timer_queue else value
+                )
     draft = Path(os.environ["TULLE_SOCKET"]).with_name("census.new")
     draft.write_text(json.dumps(counts))
     draft.rename(draft.with_suffix(".json"))
