@@ -7,7 +7,7 @@ no connection to the host any more, for example after a failed handshake, the en
 
 Entries come from three sources: a peer becomes unreachable, another host reports an outage, or this daemon
 starts and finds the host in the previous daemon's tables. Those tables have only short ids, so such an entry
-has no ``name``.
+has no ``name``, which is the peer ID. It is *unnamed*.
 """
 
 import math
@@ -37,10 +37,11 @@ class Outage(msgspec.Struct):
     direct: Hop | None = None
     """The tunnel straight to that host, if we were its neighbour."""
     route: Hop | None = None
+    """Our next hop for frames to that host, which may be a relay."""
     tree: Tree | None = None
+    """Our position in that host's broadcast tree."""
     fed: frozenset[ShortId] = frozenset()
-    """For a host without a ``name``: the sources whose broadcasts we forwarded to it, by the earlier
-    tables."""
+    """For an unnamed host: the sources whose broadcasts the earlier daemon's tables copied to it."""
     answers: bool = False
     """Whether its kernel has answered an echo."""
     reported: bool = False
@@ -99,13 +100,12 @@ class Outages:
     def is_new(self, host: Outage) -> bool:
         """Whether an outage that another host has reported should be stored.
 
-        It is not stored if its short id already has an entry with a peer ID, or if we have given the host up.
-        It also does not replace an entry for a neighbour from an earlier daemon's tables, which shows what
-        that neighbour's kernel expects.
+        A report replaces only the entry of an unnamed host that is reached over relays. The entry of an
+        unnamed neighbour stays, because it shows what that neighbour's kernel expects.
         """
         known = self.known.get(host.short_id)
-        useful = known is not None and (known.name is not None or known.direct is not None)
-        return not useful and host.name not in self._given_up
+        is_missing_or_replaceable = known is None or _is_unnamed_distant(known)
+        return is_missing_or_replaceable and host.name not in self._given_up
 
     def learn(self, host: Outage) -> bool:
         """Add an outage that another host has reported. Returns whether it is new."""
@@ -126,12 +126,15 @@ class Outages:
         if host is None:
             return None
         host.heard, host.answers = now, True
-        expected = host.direct is None or expects(host.direct.remote_ip)
-        host.unexpected = math.inf if expected else min(host.unexpected, now)
+        if host.direct is None or expects(host.direct.remote_ip):  # only neighbours can be unexpected
+            host.unexpected = math.inf
+        else:
+            host.unexpected = min(host.unexpected, now)
         return host
 
     def answering_hops(self, now: float) -> set[Hop]:
-        """The direct hops whose kernels have just replied."""
+        """The direct hops whose kernels have just replied. ``answered`` is called only about once in each
+        ``REPORT_INTERVAL``, so a reply counts for two intervals."""
         recent = (host for host in self.known.values() if now < host.heard + 2 * REPORT_INTERVAL)
         return {host.direct for host in recent if host.direct and host.answers}
 
@@ -155,15 +158,18 @@ class Outages:
         """
         for short_id, host in self.known.items():
             overdue = now - (host.heard + SILENCE)
-            # It is overdue without having missed an echo, so this daemon has sent none.
-            got_no_echoes = overdue >= 0 and host.answers and short_id not in silent
-            if overdue >= _STALL or got_no_echoes:
+            # There are two signs of a stall. A running daemon would have removed the host on time.
+            has_missed_deadline = overdue >= _STALL
+            # And if a host is overdue without having missed an echo, this daemon has sent none.
+            was_sent_no_echoes = overdue >= 0 and host.answers and short_id not in silent
+            if has_missed_deadline or was_sent_no_echoes:
                 host.heard, host.answers = now - RESTART, False  # it has SILENCE - RESTART to reply
 
     def expire(self, now: float) -> bool:
         """Forget the expired hosts. Returns whether there were any."""
         over = self._remove(lambda host: now >= host.expiry)
         for host in over:
+            # The kernel of an unexpected host still replies, so other hosts' reports would add it again.
             if host.unexpected < math.inf and host.name is not None:
                 self._give_up(host.name)
         return bool(over)
@@ -178,6 +184,7 @@ class Outages:
         """
         self._given_up -= reachable
         over = self._remove(lambda host: _is_back_or_replaced(host, owners.get(host.short_id), reachable))
+        # An unnamed host is taken to be the peer that has its short id now.
         return {host.name or owners[host.short_id]: host.direct for host in over if host.direct is not None}
 
     def remove_unnamed_distant(self) -> None:
@@ -186,18 +193,23 @@ class Outages:
         The relays have new tables by now, so frames on our old route through them might loop. If such a host
         is still reachable, another host reports its outage to us.
         """
-        self._remove(lambda host: host.name is None and host.direct is None)
+        self._remove(_is_unnamed_distant)
 
     def next_deadline(self) -> float:
         return min((host.expiry for host in self.known.values()), default=math.inf)
 
     def _give_up(self, name: PeerName) -> None:
-        if len(self._given_up) >= SHORT_IDS:
+        if len(self._given_up) >= SHORT_IDS:  # limit the memory, by dropping an arbitrary host
             self._given_up.pop()
         self._given_up.add(name)
 
     def _remove(self, is_over: Callable[[Outage], bool]) -> list[Outage]:
         return [self.known.pop(host.short_id) for host in list(self.known.values()) if is_over(host)]
+
+
+def _is_unnamed_distant(host: Outage) -> bool:
+    """Whether the host is known only by its short id, and was not our neighbour."""
+    return host.name is None and host.direct is None
 
 
 def _matches(host: Outage, name: PeerName, ip: str | None) -> bool:

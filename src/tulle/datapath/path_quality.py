@@ -8,8 +8,8 @@ from tulle.datapath.probe_schedule import INTERVAL
 
 LATE = 0.5
 """Seconds after which a reply is late: no underlay takes that long, so the host at one end is overloaded."""
-_MIN_TIMEOUT, _MAX_TIMEOUT = 0.3, 3.0
-_RTT_SAMPLES = 8
+_MIN_TIMEOUT, _MAX_TIMEOUT = 0.3, 3.0  # seconds
+_RTT_SAMPLES = 8  # the round-trip time is an average over about this many replies
 _LOSS_SAMPLES = 20
 """Probes needed for a loss rate, which is an average over about as many."""
 _SLOWEST_DECAY = 0.97
@@ -63,6 +63,7 @@ class LossRate:
         return self._rate if self._probes >= _LOSS_SAMPLES else None
 
     def add(self, *, lost: bool, age: float = 0.0) -> None:
+        """Count one probe. ``age``: the seconds since the previous reply."""
         self._probes += 1
         self._rate += (lost - self._rate) * _weight(age, _LOSS_SAMPLES)
 
@@ -81,5 +82,9 @@ class LossRate:
 
 
 def _weight(age: float, samples: int) -> float:
-    """The share of a reply in a moving average, ``age`` seconds after the previous reply."""
-    return min(max(age / INTERVAL, 1) / samples, 1)
+    """The share of a reply in a moving average, ``age`` seconds after the previous reply.
+
+    The reply counts once for each probe that a busy path would have sent in that time.
+    """
+    probes = max(age / INTERVAL, 1)
+    return min(probes / samples, 1)

@@ -1,7 +1,10 @@
 """Decides when this host probes its tunnels to other hosts. Times are monotonic seconds.
 
-Regular probes leave together, because waking up costs more than a probe. Probes of failed paths share one
-budget, so an outage or an overload causes the same work in a cluster of any size.
+Regular probes leave together, in *rounds*, because waking up costs more than a probe. Retries are rationed,
+so an outage or an overload causes the same work in a cluster of any size. There are two budgets:
+
+- ``reserve_retry`` is for paths that have failed. It postpones a probe to the next free time slot.
+- ``take_retry`` is for paths that are new, lossy or just lost. It allows or refuses an immediate probe.
 """
 
 import math
@@ -29,7 +32,8 @@ class ProbeSchedule:
     """Aligns regular probes to common rounds, and rations the retries. All transports of a host share it."""
 
     def __init__(self, host: PeerName | None = None) -> None:
-        self._phase = (host or 0) * 617 % 1000 / 1000 * INTERVAL
+        thousandths = ((host or 0) * 617) % 1000  # the factor puts consecutive peer IDs far apart
+        self._phase = thousandths / 1000 * INTERVAL
         """The offset of this host's rounds, scattered by peer ID, so that hosts do not probe in step."""
         self._last_reserved = -math.inf  # the last time slot that ``reserve_retry`` has given out
         # The budget of ``take_retry``.
@@ -44,8 +48,9 @@ class ProbeSchedule:
 
     def reserve_retry(self, earliest: float, now: float) -> float:
         """The time for a probe of a failed path: ``earliest``, or later if the budget is spent."""
-        free_at = max(self._last_reserved, now - _BURST_SECONDS) + 1 / RETRIES_PER_SECOND
-        self._last_reserved = min(free_at, now + IDLE_INTERVAL)
+        # The unused slots of the last ``_BURST_SECONDS`` are still available, which allows a burst.
+        next_slot = max(self._last_reserved, now - _BURST_SECONDS) + 1 / RETRIES_PER_SECOND
+        self._last_reserved = min(next_slot, now + IDLE_INTERVAL)  # never later than an idle path's probe
         return max(earliest, self._last_reserved)
 
     def take_retry(self, now: float) -> bool:

@@ -19,7 +19,7 @@ ShortId = NewType("ShortId", int)
 
 SHORT_IDS = 4096
 MAX_CHILDREN = 256
-"""Limit of the kernel's tables, well above the default limit of 200 connections."""
+"""The kernel's limit for our children in one tree, well above the default limit of 200 connections."""
 
 
 class TransportKind(IntEnum):
@@ -32,7 +32,7 @@ class TransportKind(IntEnum):
 BY_ROUTE = "0.0.0.0"
 """As a hop's ``local_ip``: the kernel's routing table chooses the source address."""
 
-_IPV6_NEIGHBOURS = 0x2000
+_IPV6_NEIGHBOURS = 0x2000  # the address 0.0.32.0
 
 
 def stand_in(peer: ShortId) -> str:
@@ -110,6 +110,7 @@ class Tables:
         id."""
         if neighbour == other:
             return True
+        # Different values can mean one neighbour only if one is an address, and the other a short id.
         address, peer = (neighbour, other) if isinstance(neighbour, str) else (other, neighbour)
         if not isinstance(address, str) or peer is None or isinstance(peer, str):
             return False
@@ -120,7 +121,7 @@ class Tables:
         """Whether broadcasts of this source are accepted from this neighbour: see ``is_from_parent`` in
         ``tulle.bpf.c``."""
         tree = self.trees.get(source)
-        if tree is None:
+        if tree is None:  # without a tree, only from the source itself
             return self.same_neighbour(source, neighbour)
         return now >= tree.valid_from and self.same_neighbour(tree.parent, neighbour)
 
@@ -188,7 +189,7 @@ def diff(old: Tables, new: Tables) -> Change:
         set_trees={
             key: tree
             for key, tree in new.trees.items()
-            if (before := old.trees.get(key)) is not tree and before != tree
+            if (before := old.trees.get(key)) is not tree and before != tree  # ``is`` is only a shortcut
         },
         self_id=new.self_id if new.self_id != old.self_id else None,
         drop_trees=tuple(key for key in old.trees if key not in new.trees),

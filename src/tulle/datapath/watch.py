@@ -8,7 +8,11 @@ An echo goes directly to a former neighbour, and over relays to any other host. 
 no echoes from here, so an idle cluster has no additional traffic.
 
 Failure is decided by the number of unanswered echoes from several ticks, and not by time. So a daemon that
-was stalled raises no false alarm.
+was stalled raises no false alarm. Each echo counts as missed from the moment it is sent, until any reply
+resets the count.
+
+If this host is *cut off*, it watches the whole cluster, but reaches no relay. Echoes over relays are then
+counted as missed without being sent. When a relay is back, the count restarts, because routes must converge.
 """
 
 import math
@@ -55,14 +59,16 @@ class _Target(msgspec.Struct):
     @property
     def can_relay(self) -> bool:
         """Whether this is a neighbour whose kernel answers."""
-        return not self.over_relays and not self.failed and self.reported_at > -math.inf
+        has_answered = self.reported_at > -math.inf
+        return not self.over_relays and not self.failed and has_answered
 
     def echoes_due(self, now: float) -> int:
         """How many echoes to send now: one, or for a suspect all that are overdue.
 
         No echo is sent before its scheduled time, so the echoes still outlast a short interruption.
         """
-        if self.limit != SUSPECT_FAILED_AFTER or not self.missed:
+        is_suspect = self.limit == SUSPECT_FAILED_AFTER
+        if not is_suspect or not self.missed:
             return 1
         overdue = int((now - self.probed_at) / RETRY)
         return max(1, min(overdue, MAX_CATCH_UP, self.limit - self.missed))
@@ -74,7 +80,7 @@ class FailureDetector:
     def __init__(self) -> None:
         self._targets: dict[ShortId, _Target] = {}
         self._due = DueTimes[ShortId]()
-        self._had_relay = True  # whether any host could relay echoes at the last ``due_echoes``
+        self._was_cut_off = False  # when echoes were last due
         self.has_routes = True
         """Whether the mesh has a route to any host."""
         self._events: list[Answered | Unanswered] = []
@@ -87,7 +93,8 @@ class FailureDetector:
         for short_id in self._targets.keys() - targets.keys():
             del self._targets[short_id]
             self._due.drop(short_id)
-        self._had_relay |= not targets  # without targets, nothing was counted while this host was cut off
+        if not targets:  # no count is left that would have to restart
+            self._was_cut_off = False
         for short_id, over_relays in targets.items():
             if short_id in self._targets:
                 self._targets[short_id].over_relays = over_relays
@@ -104,14 +111,10 @@ class FailureDetector:
         due = self._due.take(now + TIMER_SLACK)
         if not due:
             return []
-        # If we are cut off, we watch the whole cluster, but reach no relay. Relayed echoes are then counted
-        # as missed without being sent.
         has_relay = self.has_routes or any(target.can_relay for target in self._targets.values())
-        if has_relay and not self._had_relay:  # we were cut off: count anew while the routes converge
-            for target in self._targets.values():
-                if target.over_relays:
-                    target.missed, target.limit = 0, FAILED_AFTER
-        self._had_relay = has_relay
+        if has_relay and self._was_cut_off:
+            self._restart_counts_over_relays()
+        self._was_cut_off = not has_relay
         failed_interval = max(FAILED_INTERVAL, len(self._targets) / MAX_FAILED_ECHOES)
         echoes = []
         for short_id in due:
@@ -127,12 +130,18 @@ class FailureDetector:
                 echoes += count * [(short_id, target.over_relays)]
         return echoes
 
+    def _restart_counts_over_relays(self) -> None:
+        for target in self._targets.values():
+            if target.over_relays:
+                target.missed, target.limit = 0, FAILED_AFTER
+
     def answered(self, short_id: ShortId, now: float) -> None:
         """The reply to any echo has arrived."""
         target = self._targets.get(short_id)
         if target is None:
             return
-        if target.failed or now + TIMER_SLACK >= target.reported_at + REPORT_INTERVAL:
+        is_report_due = now + TIMER_SLACK >= target.reported_at + REPORT_INTERVAL
+        if target.failed or is_report_due:
             target.reported_at = now
             self._events.append(Answered(short_id))
         target.missed, target.limit, target.failed = 0, FAILED_AFTER, False

@@ -45,7 +45,7 @@ class GroupChannel(PeerRecords[Interest]):
                 else "this host gets only the multicast of its own groups again"
             )
         self._everything_reason = everything
-        self._own = Interest(0, listed, bool(everything))
+        self._own = Interest(version=0, groups=listed, everything=bool(everything))
         self._announce(now)
 
     def collect(self) -> list[str]:

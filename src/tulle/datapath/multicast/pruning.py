@@ -33,7 +33,7 @@ _NOBODY: frozenset[PeerName] = frozenset()
 
 MAX_BRANCHES = 65536
 MAX_LISTENING = 65536
-"""Limits of the kernel's tables; branches beyond them receive everything."""
+"""Limits for ``branches`` and ``listening`` in ``GroupTables``; branches beyond them receive everything."""
 
 
 class TreeChild(NamedTuple):
@@ -59,7 +59,11 @@ def prune(
 ) -> GroupTables:
     """Compute the kernel's multicast tables for the trees in ``tables``.
 
-    ``owners``: the peers with a daemon, by short id. ``interests``: the groups that each peer has gossiped.
+    ``tables.trees`` has our children in each tree by short id, as the kernel uses them. ``trees`` has the
+    complete trees by peer ID, and so tells which hosts are behind a child.
+
+    ``owners``: the peers with a daemon, by short id. ``outages``: the hosts without a daemon. ``interests``:
+    the groups that each peer has gossiped.
     """
     if any(host.name is None for host in outages):
         return GroupTables()  # without its peer ID, it is unknown in which branches the host is
@@ -75,7 +79,8 @@ def prune(
         if peers not in branch_ids:
             branch = branch_of(peers)
             wanted = {(branch, group) for name in peers & selective for group in interests[name].groups}
-            is_prunable = peers <= selective and len(listening) + len(wanted) <= MAX_LISTENING
+            all_are_selective = peers <= selective
+            is_prunable = all_are_selective and len(listening) + len(wanted) <= MAX_LISTENING
             branch_ids[peers] = branch if is_prunable else None
             if is_prunable:
                 listening |= wanted
@@ -103,15 +108,16 @@ def _tree_children(
 
     A child is left out if a host without a daemon is behind it, because that host must get everything.
     """
-    behind = trees.behind_children(listeners)
-    unpruned = trees.children_toward_leaves(host.neighbours for host in outages)
+    listeners_behind = trees.behind_children(listeners)  # by source and child
+    # A host without a daemon is a leaf below one of its former neighbours.
+    children_toward_outages = trees.children_toward_leaves(host.neighbours for host in outages)  # by source
     for source, tree in sorted(tables.trees.items()):
         name = owners.get(source)
         if name is None or not tree.children:
             continue
-        children = frozenset(trees.position(name).children).difference(unpruned.get(name, ()))
-        by_child = behind.get(name, {})
+        prunable = frozenset(trees.position(name).children).difference(children_toward_outages.get(name, ()))
+        by_child = listeners_behind.get(name, {})
         for child, _ in tree.children:
             peer = owners.get(child)
-            if peer in children:
+            if peer in prunable:
                 yield TreeChild(source, child), by_child.get(peer, _NOBODY)

@@ -14,7 +14,7 @@ Group = NewType("Group", bytes)
 MAX_GROUPS = 1000
 """Limit for the groups of one peer. With more, it receives all groups instead, so that nothing is lost."""
 
-_MAPPED = bytes(10) + b"\xff\xff"
+_MAPPED = bytes(10) + b"\xff\xff"  # the first 12 bytes of an IPv4-mapped address
 _LINK_LOCAL_SCOPE = 2
 
 
@@ -34,9 +34,9 @@ class Interest(NamedTuple):
 
 def parse_group(packed: bytes) -> Group:
     """The group in four or sixteen bytes. Raises BadMessage if it is not a multicast address."""
-    if len(packed) == 4 and packed[0] >> 4 == 0xE:
+    if len(packed) == 4 and packed[0] >> 4 == 0xE:  # 224.0.0.0/4
         return Group(_MAPPED + packed)
-    if len(packed) == 16 and packed[0] == 0xFF:
+    if len(packed) == 16 and packed[0] == 0xFF:  # ff00::/8
         return Group(packed)
     raise BadMessage(f"not a multicast group: {packed.hex()}")
 
@@ -55,8 +55,9 @@ def is_flooded(group: Group) -> bool:
     Hosts use them to find their neighbours, and some members never join explicitly.
     """
     if is_ipv4(group):
-        return group[12:15] == b"\xe0\x00\x00"
-    return group[1] & 0xF <= _LINK_LOCAL_SCOPE
+        return group[12:15] == b"\xe0\x00\x00"  # 224.0.0.0/24
+    scope = group[1] & 0xF
+    return scope <= _LINK_LOCAL_SCOPE
 
 
 def prunable_groups(groups: Iterable[Group]) -> frozenset[Group]:

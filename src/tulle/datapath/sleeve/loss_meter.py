@@ -6,7 +6,8 @@ singly, because it has the CPU time for that.
 
 The replies to our probes carry the other end's counters: how many of our datagrams it has ``expected``, and
 how many it has ``received``. A *sample* is the growth of these counters over some time. It is evaluated only
-when it has enough datagrams.
+when it has enough datagrams. Probes that may be too large, or go to another address, are *excused*: their
+loss says nothing about the path.
 """
 
 import math
@@ -65,37 +66,47 @@ class LossMeter:
         self._reports_to_skip = 2
 
     def report(self, received: int, expected: int, excused: int, now: float) -> bool:
-        """Evaluate the other end's counters since the path was opened. Returns whether ``group`` has changed.
+        """Evaluate the counters, which are totals since the path was opened. Returns whether ``group`` has
+        changed.
 
-        ``excused`` counts our probes whose loss says nothing about the path, because they may have been too
-        large, or went to another address.
+        ``received`` and ``expected`` come from the other end, and ``excused`` is our own count.
         """
         sent, arrived = expected - self._expected, received - self._received
-        is_out_of_order = sent < 0 or arrived < 0
+        is_out_of_order = sent < 0 or arrived < 0  # this report is older than the start of the sample
         if is_out_of_order or self._reports_to_skip:
             if excused != self._excused:  # the other end's counters may not show those probes yet
                 self.skip_outage()
-            elif arrived and self._reports_to_skip:
+            elif arrived and self._reports_to_skip:  # only a report with changed counters is a new one
                 self._reports_to_skip -= 1
             self._start_sample(received, expected, excused, now)
             return False
-        if sent < _SAMPLE and (sent < _SMALL_SAMPLE or now - self._sample_start < _LONG_SAMPLE):
+        seconds = now - self._sample_start
+        is_complete = sent >= _SAMPLE or (sent >= _SMALL_SAMPLE and seconds >= _LONG_SAMPLE)
+        if not is_complete:
             return False
-        new_excused = excused - self._excused
-        missing = sent - arrived - new_excused - self._credit
-        max_credit = _MIN_LOST + max(0, new_excused)
-        lost, self._credit = max(0, missing), min(max(0, -missing), max_credit)
-        is_slow = sent < _SLOW_RATE * (now - self._sample_start)
+        lost = self._count_lost(sent, arrived, excused - self._excused)
         self._start_sample(received, expected, excused, now)
+        before = self._limit
+        self._add_sample(sent, lost, is_slow=sent < _SLOW_RATE * seconds)
+        return self._limit != before
+
+    def _count_lost(self, sent: int, arrived: int, excused: int) -> int:
+        """How many datagrams of one sample were lost. This also sets ``_credit`` for the next sample."""
+        missing = sent - arrived - excused - self._credit
+        surplus = max(0, -missing)
+        self._credit = min(surplus, _MIN_LOST + max(0, excused))  # more credit would hide real losses
+        return max(0, missing)
+
+    def _add_sample(self, sent: int, lost: int, *, is_slow: bool) -> None:
+        """Update ``loss`` and the size of groups with a complete sample."""
         share = min(1.0, lost / sent)
         self.loss = share if self.loss is None else self.loss + (share - self.loss) * _SMOOTHING
         self._choose_limit_if_fast(share, lost)
         self._recently_lost = min(self._recently_lost * _DECAY + lost, 2 * _MIN_LOST)
-        before = self._limit
         # Hysteresis: a path that sends single datagrams keeps doing so until its recent loss has decayed.
-        is_lossy = self._recently_lost >= (1 if before == 1 else _MIN_LOST)
+        sends_singly = self._limit == 1
+        is_lossy = self._recently_lost >= (1 if sends_singly else _MIN_LOST)
         self._limit = 1 if is_slow and is_lossy else self._limit_if_fast
-        return self._limit != before
 
     def _start_sample(self, received: int, expected: int, excused: int, now: float) -> None:
         self._sample_start = now

@@ -37,12 +37,13 @@ class PeerAddresses:
         """Add the source address of an authentic message. Returns whether it is new."""
         if endpoint in self._announced or endpoint in self._sources:
             return False
-        self._sources = [*self._sources[1 - MAX_SOURCES :], endpoint]
+        self._sources = [*self._sources, endpoint][-MAX_SOURCES:]
         return True
 
     def set_local(self, endpoint: UdpAddress, local: str) -> None:
         """The other end has sent a probe from ``endpoint`` to the address ``local`` of this host."""
         if local != self.local_for(endpoint):
+            # Drop the entries of forgotten addresses, so that the table stays limited.
             known = {address: self._locals[address] for address in self.all() if address in self._locals}
             self._locals = known | {endpoint: local}
 

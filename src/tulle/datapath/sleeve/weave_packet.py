@@ -5,6 +5,10 @@ by its length and by the peer IDs of its source and final destination, not of th
 password, the frames are encrypted together as a NaCl box, preceded by the number for its nonce. Datagrams
 with and without DF are numbered separately; the number's highest bit is set for DF.
 
+    unencrypted datagram:  | sender (6) | frames                      |
+    encrypted datagram:    | sender (6) | number (8) | box of frames  |
+    each frame:            | source (6) | destination (6) | length (2) | Ethernet frame |
+
 *Sealed* means encrypted. DF is the IP flag "don't fragment".
 """
 
@@ -37,7 +41,9 @@ MAX_FRAME = 65535
 DF = 1 << 63  # the bit in a datagram's number
 
 _NAME = 6  # bytes of a peer ID
-_NAMES = struct.Struct(">HIHIH")  # source and destination, each in two parts, and the frame's length
+_NAMES = struct.Struct(">HIHIH")
+"""Source, destination and the frame's length. ``struct`` has no 48-bit integers, so each peer ID is split
+into its high 16 and low 32 bits."""
 _NUMBER = struct.Struct(">Q")
 
 
@@ -148,7 +154,7 @@ class PacketReader:
 
     def __init__(self, key: bytes | None, dialler: bool) -> None:
         self._key = key
-        self._first = 0 if dialler else FROM_DIALLER  # the other end's direction in the nonce
+        self._direction = 0 if dialler else FROM_DIALLER  # the first byte of the other end's nonces
         self._windows: Sequence[ReplayWindow] = (ReplayWindow(), ReplayWindow())  # without and with DF
 
     def read(self, datagram: bytes) -> bytes:
@@ -158,13 +164,13 @@ class PacketReader:
         if len(datagram) < overhead(sealed=True):
             raise BadMessage("a sealed datagram is too short")
         (number,) = _NUMBER.unpack_from(datagram, _NAME)
-        window = self._windows[number >> 63]
+        window = self._windows[number >> 63]  # selected by the ``DF`` bit
         position = number & ~DF
         if not window.is_fresh(position):
             raise BadMessage("a datagram came again, or much too late")
         try:
             box = datagram[_NAME + _NUMBER.size :]
-            frames = crypto_secretbox_open(box, nonce(self._first, number), self._key)
+            frames = crypto_secretbox_open(box, nonce(self._direction, number), self._key)
         except CryptoError:
             raise BadMessage("a sealed datagram cannot be opened") from None
         window.mark(position)

@@ -17,6 +17,9 @@ _LAYOUTS = 64  # limit for the cached layouts
 class Layout(Vectors):
     """The iovec array that sends one buffer as datagrams: a header from ``headers``, then ``chunk`` bytes of
     ``bodies``, and so on in turn.
+
+        entry:   0          1         2          3         ...
+        piece:   header 0   chunk 0   header 1   chunk 1   ...
     """
 
     def __init__(self, headers: memoryview, bodies: memoryview, chunk: int) -> None:
@@ -32,9 +35,10 @@ class Layout(Vectors):
     def cut(self, length: int) -> int:
         """Use only the first ``length`` bytes of the bodies. Returns the number of datagrams."""
         if length != self._length:
-            self._length, self._count = length, -(-length // self._chunk)
-            # Each datagram has two entries, so the last chunk is at this index.
-            self.shorten(2 * self._count - 1, length - (self._count - 1) * self._chunk)
+            self._length, self._count = length, -(-length // self._chunk)  # the division rounds up
+            last_entry = 2 * self._count - 1
+            last_chunk_size = length - (self._count - 1) * self._chunk
+            self.shorten(last_entry, last_chunk_size)
         return self._count
 
 
@@ -78,12 +82,13 @@ class SealBuffers:
         """The layout that sends the whole buffer underlying ``source``, from its start, in chunks of this
         size.
         """
-        key = id(source.obj), chunk
+        key = id(source.obj), chunk  # a cached layout keeps its buffer alive, so the ``id`` is not reused
         found = self._layouts.get(key)
         if found is None:
             if len(self._layouts) >= _LAYOUTS:
                 self._layouts.clear()
             whole = memoryview(source.obj)
-            headers = memoryview(bytearray(-(-len(whole) // chunk) * HEADER.size))
+            datagrams = -(-len(whole) // chunk)  # the division rounds up
+            headers = memoryview(bytearray(datagrams * HEADER.size))
             found = self._layouts[key] = Layout(headers, whole, chunk)
         return found

@@ -13,7 +13,9 @@ from tulle.host.sockets.msghdr import CONTROL_HEAD
 from tulle.host.sockets.socket_addresses import for_socket, from_socket
 
 UDP_GRO, _UDP_SEGMENT = 104, 103
-_SEGMENT, _STRIDE = struct.Struct("=H"), struct.Struct("=i")  # the datagram size, for sending and receiving
+"""Linux's socket options for receiving and for sending several datagrams in one buffer."""
+_SEGMENT = struct.Struct("=H")  # the size of each datagram that is sent, in ``_UDP_SEGMENT``
+_STRIDE = struct.Struct("=i")  # the size of each datagram that was received, in ``UDP_GRO``
 _INFO_4, _INFO_6 = struct.Struct("=4x4s4x"), struct.Struct("=16s4x")
 """``struct in_pktinfo`` and ``struct in6_pktinfo``, without an interface."""
 
@@ -59,12 +61,13 @@ def encode(segment: int, local: str, family: int) -> bytes:
     controls: list[Control] = [send_from(local, family)] if local else []
     if segment:
         controls.append((socket.IPPROTO_UDP, _UDP_SEGMENT, _SEGMENT.pack(segment)))
-    return b"".join(
-        (CONTROL_HEAD.pack(socket.CMSG_LEN(len(data)), level, kind) + data).ljust(
-            socket.CMSG_SPACE(len(data)), b"\0"
-        )
-        for level, kind, data in controls
-    )
+    return b"".join(_pack(*control) for control in controls)
+
+
+def _pack(level: int, kind: int, data: bytes) -> bytes:
+    """One control message: ``struct cmsghdr``, the data, and padding for alignment."""
+    head = CONTROL_HEAD.pack(socket.CMSG_LEN(len(data)), level, kind)
+    return (head + data).ljust(socket.CMSG_SPACE(len(data)), b"\0")
 
 
 @lru_cache(maxsize=256)

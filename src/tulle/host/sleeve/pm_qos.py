@@ -34,9 +34,9 @@ class PmQos:
     def __init__(self, device: str = DEVICE, clock: Callable[[], float] = time.monotonic) -> None:
         self._device = device
         self._clock = clock
-        self._descriptor = -1
-        self._usable = True
-        self._count = 0
+        self._descriptor = -1  # of the open device; -1 while CPUs may sleep
+        self._usable = True  # False once the device could not be opened
+        self._count = 0  # frames since ``_since``; while the device is open, since the last ``_check``
         self._since = float("-inf")  # when ``frame_received`` last reset ``_count``
         self._timer: asyncio.TimerHandle | None = None
 
@@ -48,7 +48,9 @@ class PmQos:
         now = self._clock()
         frequent = now - self._since < WINDOW
         self._since, self._count = now, 0
-        return frequent and self._open_device()
+        if not frequent:
+            return False
+        return self._open_device()
 
     def release(self) -> None:
         """Allow CPUs to sleep."""
@@ -60,6 +62,7 @@ class PmQos:
             self._descriptor = -1
 
     def _open_device(self) -> bool:
+        """Keep the CPUs awake, and start the timer. Returns whether that has worked."""
         try:
             self._descriptor = os.open(self._device, os.O_WRONLY | os.O_CLOEXEC)
             os.write(self._descriptor, _NO_SLEEP)

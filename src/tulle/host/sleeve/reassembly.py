@@ -54,13 +54,14 @@ class Reassembly:
         unit = self._units.get(header)
         if unit is None:
             unit = self._begin(header, now)
-        bits = (1 << count) - 1 << position  # one bit for each of these positions
+        bits = ((1 << count) - 1) << position  # one bit for each of these positions
         if unit.size + len(body) > MAX_SIZE or unit.received & bits:
             raise ValueError("not a part of this unit")
         unit.blocks[position] = bytes(body)
         unit.size += len(body)
         unit.received |= bits
-        if unit.received != (1 << last + 1) - 1:  # one of the positions 0 to ``last`` is missing
+        all_bits = (1 << (last + 1)) - 1  # the positions 0 to ``last``
+        if unit.received != all_bits:
             return None
         del self._units[header]
         return memoryview(bytearray().join([unit.blocks[at] for at in sorted(unit.blocks)]))

@@ -34,6 +34,8 @@ class UnitHandler(Protocol):
 
 
 class PathReceiver:
+    """Reassembles, checks and decrypts the units of one path, and counts their datagrams."""
+
     def __init__(
         self,
         keys: Keyring | None,
@@ -72,9 +74,10 @@ class PathReceiver:
 
     def take(self, run: Run, handler: UnitHandler) -> None:
         """Handle datagrams of this path. Forged, repeated and damaged ones are dropped."""
-        # ``last`` is the position of the unit's last datagram.
-        total, header = run.last + 1, run.first_header()
-        body = run.body if run.number == total and not run.position else self._assemble(run, header)
+        header = run.first_header()
+        total = run.last + 1  # the unit's datagrams have the positions 0 to ``last``
+        is_whole_unit = run.position == 0 and run.number == total
+        body = run.body if is_whole_unit else self._assemble(run, header)
         if body is None:
             return
         opened = self.open(Unit(run.path, run.sequence, run.kind, run.padding, header, body, total))
@@ -83,19 +86,20 @@ class PathReceiver:
 
     def open(self, unit: Unit) -> memoryview | None:
         """Decrypt a unit of this path; None if it is dropped."""
-        number, opened = unit.sequence & NUMBERS, None
-        if self._window.is_fresh(number):
+        first_datagram, opened = unit.sequence & NUMBERS, None
+        if self._window.is_fresh(first_datagram):
             opened = _plain_contents(unit) if self._keys is None else self._decrypt(self._keys, unit)
         if opened is None:
             self.dropped += unit.number
             return None
-        self._window.mark(number, unit.number)
+        self._window.mark(first_datagram, unit.number)
         self._received += unit.number
         return opened
 
     def _assemble(self, run: Run, header: bytes) -> memoryview | None:
         """Add datagrams of an incomplete unit. Returns its encrypted contents when it is complete."""
-        if run.position + run.number > run.last + 1 or not self._window.is_fresh(run.sequence & NUMBERS):
+        exceeds_unit = run.position + run.number > run.last + 1
+        if exceeds_unit or not self._window.is_fresh(run.sequence & NUMBERS):
             self.dropped += run.number
             return None
         try:
@@ -105,7 +109,11 @@ class PathReceiver:
             return None
 
     def _decrypt(self, keyring: Keyring, unit: Unit) -> memoryview | None:
-        """Decrypt a unit; None if it is not authentic."""
+        """Decrypt a unit; None if it is not authentic.
+
+        Its body has the ciphertext, the authentication tag, and zeros as padding. The padding is not
+        authenticated, so it is checked here. During a key renewal, more than one secret is ``usable``.
+        """
         _, sequence, kind, padding, header, sealed, _ = unit
         epoch, seal = sequence >> EPOCH_SHIFT, kind & SEAL
         now = self._clock()
@@ -115,14 +123,14 @@ class PathReceiver:
         opened = self._opened.take(size)
         for keys in keyring.usable:
             aead = keys.aead(epoch, seal, now)
-            if aead is None:
+            if aead is None:  # this secret has no key for that epoch and cipher
                 continue
             try:
                 aead.decrypt_into(nonce(header), sealed[: size + TAG], header, opened)
             except invalid_tag():
                 continue
             keys.opened(epoch, now)
-            if keys is not keyring.current:
+            if keys is not keyring.current:  # the other end may have switched to a renewed secret
                 keyring.confirm(keys, now)
             return opened
         return None
@@ -142,7 +150,8 @@ def _plain_contents(unit: Unit) -> memoryview | None:
     """The contents of a unit on an unencrypted path, without padding; None if the unit is invalid."""
     _, _, kind, padding, _, body, _ = unit
     size = len(body) - padding
-    if kind & SEAL or size <= 0 or (padding and any(body[size:])):
+    claims_a_cipher = kind & SEAL
+    if claims_a_cipher or size <= 0 or (padding and any(body[size:])):
         return None
     return body[:size]
 
@@ -151,8 +160,9 @@ def _parts(unit: memoryview) -> list[memoryview]:
     """The parts of a unit, each of which follows its length; zeros may follow the last one."""
     parts, start, end = [], LENGTH.size, len(unit)
     while start <= end:
-        stop = start + LENGTH.unpack_from(unit, start - LENGTH.size)[0]
-        if stop == start or stop > end:
+        (length,) = LENGTH.unpack_from(unit, start - LENGTH.size)
+        stop = start + length
+        if length == 0 or stop > end:  # the padding begins, or the part is truncated
             break
         parts.append(unit[start:stop])
         start = stop + LENGTH.size

@@ -9,8 +9,9 @@ both directions:
 Every frame has a header of ten bytes (``virtio_net_hdr``) for checksum offload and GSO, which is all zeros
 for control frames. In a data frame, the next byte is ``DATA``.
 
-Large or frequent frames are read in batches, for throughput. A frame after a pause is read alone, for
-latency.
+Large or frequent frames are read in batches, for throughput (``drain``). A frame after a pause is read alone,
+for latency (``_read_single``). The event loop calls ``_serve``, which chooses between the two. Their result
+tells the loop whether there was a control frame, because only those can give the daemon new work.
 """
 
 import contextlib
@@ -27,6 +28,7 @@ from tulle.errors import UserError
 from tulle.host.sleeve.event_loop import add_reader
 from tulle.host.sockets.msghdr import room
 
+# From linux/if_tun.h.
 _TUNSETIFF = 0x400454CA
 _TUNSETOFFLOAD = 0x400454D0
 _IFF_TAP = 0x0002
@@ -34,18 +36,18 @@ _IFF_NO_PI = 0x1000
 _IFF_VNET_HDR = 0x4000
 _CSUM, _TSO4, _TSO6, _TSO_ECN, _USO4, _USO6 = 0x01, 0x02, 0x04, 0x08, 0x20, 0x40
 _OFFLOADS = _CSUM | _TSO4 | _TSO6 | _TSO_ECN
-_REQUEST = struct.Struct("16sH22x")
-_VNET_SIZE = 10
+_REQUEST = struct.Struct("16sH22x")  # ``struct ifreq``: the interface name and the flags
+_VNET_SIZE = 10  # bytes of the offload header
 _NO_OFFLOAD = bytes(_VNET_SIZE)
-_SHORTAGES = (errno.ENOMEM, errno.ENOBUFS, errno.EINTR)
+_SHORTAGES = (errno.ENOMEM, errno.ENOBUFS, errno.EINTR)  # errors after which a later read can succeed
 MAX_FRAME_SIZE = 70_000
 """Maximum size of a frame: a packet of 64 KB with headers."""
 _SMALL = 256
 """Bytes. Larger frames indicate a bulk transfer, and are read in batches."""
 BATCH_SIZE = 16
 """Frames per read."""
-_READS_PER_TURN = 64
-_OCTETS_PER_TURN = 1 << 20
+_FRAMES_PER_DRAIN = 64
+_BYTES_PER_DRAIN = 1 << 20
 """Limits for one ``drain``, in frames and bytes. They take one or two milliseconds; then the daemon continues
 with other work.
 """
@@ -77,7 +79,7 @@ class Tap:
         self._take_control: Callable[[bytes], None] | None = None
         self._take_data: TakeData | None = None
         self._buffers = [room(MAX_FRAME_SIZE) for _ in range(BATCH_SIZE)]
-        self._last_read = 0.0
+        self._last_read = 0.0  # on the monotonic clock, to detect a ``PAUSE``
         self._bulk = False
         """Whether large frames arrive, which are read together."""
         try:
@@ -120,8 +122,8 @@ class Tap:
     def read(self) -> bytes | None:
         """Poll without an event loop: the next control frame, or None. Data frames go to their handler."""
         while frames := self._read_frames(1):
-            for control in self._separate(frames):
-                return control
+            if control := self._separate(frames):
+                return control[0]
         return None
 
     def on_data(self, take: TakeData | None) -> None:
@@ -138,7 +140,9 @@ class Tap:
 
         The sleeve calls this after it has delivered a single frame, whose reply may be waiting already.
         """
-        return not self._bulk and self._take_control is not None and self._read_single()
+        if self._bulk or self._take_control is None:  # without its handler, a control frame would be lost
+            return False
+        return self._read_single()
 
     def mark_busy(self) -> None:
         """There is traffic, so the next frame does not count as arriving after a ``PAUSE``."""
@@ -188,10 +192,11 @@ class Tap:
         CPU's cache.
         """
         found: list[memoryview] = []
-        fd, read, add = self._fd, os.readv, found.append
+        fd, read, add = self._fd, os.readv, found.append  # local names are faster in the loop
         try:
             for buffer in self._buffers[:limit]:
-                add(buffer[: read(fd, (buffer,))])
+                size = read(fd, (buffer,))
+                add(buffer[:size])
         except BlockingIOError:
             pass
         except OSError as error:
@@ -227,18 +232,18 @@ class Tap:
         """Read all that waits, up to a limit, and pass the control frames to ``take``. Returns True if there
         was one. The daemon also calls this before it counts probes as lost.
         """
-        octets = count = 0
+        total_bytes = count = 0
         has_control = False
-        while count < _READS_PER_TURN and octets < _OCTETS_PER_TURN:
+        while count < _FRAMES_PER_DRAIN and total_bytes < _BYTES_PER_DRAIN:
             frames = self._read_frames(BATCH_SIZE)
             for control in self._separate(frames):
                 has_control = True
                 if take is not None:
                     take(control)
             count += len(frames)
-            octets += sum(map(len, frames))
+            total_bytes += sum(map(len, frames))
             if len(frames) < BATCH_SIZE:
                 break
-        self._bulk = octets > count * _SMALL
+        self._bulk = total_bytes > count * _SMALL  # the average frame was large
         self._last_read = time.monotonic()
         return has_control

@@ -4,6 +4,9 @@ The offload header (``struct virtio_net_hdr``, 10 bytes) says whether a frame is
 which must be split into packets with ``gso_size`` bytes of payload. It also says which checksum is
 incomplete. The TAP header (14 bytes, see ``datapath.tap_frame``) has the destination and source host of a
 data frame, as short ids. The Ethernet frame follows.
+
+    offload header:  flags (1), gso_type (1), header (2), gso_size (2), checksum start (2) and offset (2)
+    TAP header:      kind (1), hops_left (1), dst (2), src (2), via (2), unused (4), ethertype (2)
 """
 
 import struct
@@ -23,18 +26,19 @@ ROUTE = struct.Struct(f">{VNET.size + 1}xBHHH")
 PREFIX = VNET.size + TAP_HEADER.size
 """Bytes before the Ethernet frame."""
 
+_GSO_TYPE_AT = 1
 _KIND_AT = VNET.size
 _LAST_HOP = struct.Struct(">H4xH")
-_LAST_HOP_AT = PREFIX - _LAST_HOP.size
 """The end of the TAP header: ``via``, the neighbour from which the frame comes, and the EtherType."""
+_LAST_HOP_AT = PREFIX - _LAST_HOP.size
 
 ETHERNET = 14
 _MIN_FRAME = PREFIX + ETHERNET
 MAX_FRAME = 65536 + PREFIX + ETHERNET + 8
 """Maximum size of frames from the kernel: the limit of IP, and a few bytes for VLAN tags."""
 
-NEEDS_CHECKSUM = 1
-TCP4, TCP6, UDP = 1, 4, 5
+NEEDS_CHECKSUM = 1  # a bit in ``flags``
+TCP4, TCP6, UDP = 1, 4, 5  # values of ``gso_type``; it is 0 for an ordinary frame
 _ECN = 0x80  # a flag in ``gso_type``
 _TAP_ETHERTYPE = 0x0800
 HOPS = 64
@@ -94,8 +98,7 @@ def set_last_hop(frames: Iterable[memoryview], via: int) -> list[memoryview]:
     """
     accepted, last_hop = [], _LAST_HOP.pack(via, _TAP_ETHERTYPE)
     for frame in frames:
-        # Byte 1 is the GSO type: 0 for an ordinary frame.
-        if _MIN_FRAME <= len(frame) <= MAX_FRAME and (not frame[1] or _is_valid_gso(frame)):
+        if _MIN_FRAME <= len(frame) <= MAX_FRAME and (not frame[_GSO_TYPE_AT] or _is_valid_gso(frame)):
             frame[_KIND_AT] = DATA
             frame[_LAST_HOP_AT:PREFIX] = last_hop
             accepted.append(frame)
@@ -105,7 +108,7 @@ def set_last_hop(frames: Iterable[memoryview], via: int) -> list[memoryview]:
 def _is_valid_gso(frame: memoryview) -> bool:
     """Whether the kernel can split this superframe, and not into too many packets."""
     kind, size = _GSO.unpack_from(frame)
-    return kind & ~_ECN in (TCP4, TCP6, UDP) and size >= _MIN_SEGMENT
+    return (kind & ~_ECN) in (TCP4, TCP6, UDP) and size >= _MIN_SEGMENT
 
 
 def without_offload(frame: memoryview | bytearray) -> bytes:
