@@ -7,7 +7,7 @@ restarted, or two machines share the ID. Its messages are then deferred until it
 arrives on the old link first, both processes are alive, and one of them is refused.
 """
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from enum import Enum, auto
 
 from tulle.errors import BadMessage, Incompatible
@@ -22,7 +22,7 @@ from tulle.mesh.links.problems import ProblemKind
 from tulle.mesh.liveness import Liveness
 from tulle.mesh.mesh_events import CloseLink, Planned, TransportControl
 from tulle.mesh.topology import digests, encoding
-from tulle.mesh.topology.dissemination import CHANNEL
+from tulle.mesh.topology.dissemination import CHANNEL as WEAVE_TOPOLOGY_CHANNEL
 from tulle.mesh.views import DialFailure, LinkState
 from tulle.mesh.wire_protocol import (
     BroadcastMessage,
@@ -49,6 +49,13 @@ class Content(Enum):
     OTHER = auto()  # anything else, such as a handshake, a unicast or an error
 
 
+def _content_of(items: Sequence[Features | Message]) -> Content:
+    channels = [item.channel for item in items if isinstance(item, GossipMessage | BroadcastMessage)]
+    if len(channels) < len(items):  # some item is neither gossip nor a broadcast
+        return Content.OTHER
+    return Content.TOPOLOGY if set(channels) <= {encoding.CHANNEL} else Content.GOSSIP
+
+
 class Inbound:
     """Parses what arrives, and closes connections that send invalid messages."""
 
@@ -64,14 +71,14 @@ class Inbound:
         self._emit, self._wake = parts.emit, parts.wake
         self._handshakes, self._lifecycle, self._liveness = handshakes, lifecycle, liveness
         self._topology_updates, self._gossip = parts.topology_updates, gossip
-        self._budget = InboundBudget()
+        self._budget = InboundBudget()  # limits the bytes that each source may send
 
     def received(self, link: Link, data: bytes, now: Instant) -> Content:
         """Parse and dispatch the bytes that have arrived on a connection."""
         try:
             arrived = link.receive(data, now)
         except BadMessage as error:
-            if link.hello is None:
+            if link.hello is None:  # still in the handshake
                 self._handshakes.unreadable(link, error, now)
             else:
                 self._lifecycle.close(link, str(error), now, DialFailure.REJECTED)
@@ -85,10 +92,7 @@ class Inbound:
                     return Content.OTHER
         self._topology_updates.link_heard(link)
         self._process(link, arrived, now)
-        channels = [item.channel for item in arrived if isinstance(item, GossipMessage | BroadcastMessage)]
-        if not link.is_up or len(channels) < len(arrived):
-            return Content.OTHER
-        return Content.TOPOLOGY if set(channels) <= {encoding.CHANNEL} else Content.GOSSIP
+        return _content_of(arrived) if link.is_up else Content.OTHER
 
     def process_deferred(self, now: Instant) -> None:
         """Process the deferred messages of connections that have become links."""
@@ -115,8 +119,9 @@ class Inbound:
                 self._wake(link)
 
     def _handle(self, link: Link, item: Features | Message, now: Instant) -> None:
-        # The other end sends on a second connection, although we have kept another one as the link.
-        if link.state is LinkState.DUPLICATE and not link.name_conflict and not isinstance(item, CloseReason):
+        is_ordinary_duplicate = link.state is LinkState.DUPLICATE and not link.name_conflict
+        if is_ordinary_duplicate and not isinstance(item, CloseReason):
+            # The other end uses this connection, although we have kept another one as the link.
             self._lifecycle.duplicate_used(link, now)
         if isinstance(item, GossipMessage | BroadcastMessage | UnicastMessage):
             self._budget.spend(link.source, len(item.payload), now.mono)
@@ -124,7 +129,7 @@ class Inbound:
             case Features():
                 self._handshakes.receive(link, item, now)
             # The topology has three channels: one in Weave Net's format, one in tulle's, and one for digests.
-            case GossipMessage(channel) | BroadcastMessage(channel) if channel == CHANNEL:
+            case GossipMessage(channel) | BroadcastMessage(channel) if channel == WEAVE_TOPOLOGY_CHANNEL:
                 self._topology_updates.receive(link, item.payload, native_format=False, now=now)
             case GossipMessage(channel) if channel == encoding.CHANNEL:
                 self._topology_updates.receive(link, item.payload, native_format=True, now=now)
@@ -134,7 +139,7 @@ class Inbound:
                 self._gossip.gossip(link, item, now)
             case BroadcastMessage():
                 self._gossip.broadcast(link, item, now)
-            case UnicastMessage(channel) if channel == CHANNEL:
+            case UnicastMessage(channel) if channel == WEAVE_TOPOLOGY_CHANNEL:
                 raise BadMessage("the topology has no messages for a single peer")
             case UnicastMessage():
                 self._gossip.unicast(link, item, now)
@@ -150,11 +155,12 @@ class Inbound:
     def _handle_close(self, link: Link, reason: str, now: Instant) -> None:
         """The other end has sent its reason for closing the connection."""
         self._emit(CloseLink(link.id, reason))
-        if reason == Planned.IDLE:
+        if reason == Planned.IDLE:  # the other end no longer needs the link, which is not a refusal
             self._lifecycle.remove(link, Planned.IDLE, now, DialFailure.SILENT)
             return
-        if reason.startswith(CLONE):
-            self._handshakes.found_clone(link.remote[0], reason.removeprefix(CLONE).strip(), now)
+        if reason.startswith(CLONE):  # it says that this machine is a copy of another host (``mesh.moves``)
+            witness_ip, move_proof = link.remote[0], reason.removeprefix(CLONE).strip()
+            self._handshakes.found_clone(witness_ip, move_proof, now)
         self._lifecycle.remove(link, f"refused by the peer: {reason}", now, DialFailure.REJECTED)
 
     def _handle_control(self, link: Link, message: Control) -> None:

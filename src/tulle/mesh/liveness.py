@@ -102,14 +102,18 @@ class Liveness:
 
     def _extend_timeout(self, link: Link, is_late: bool, now: Instant) -> bool:
         """Give a silent peer more time if the cause is probably on this host. Returns whether it gets any."""
-        if link.is_up and self._connector.plan.is_partial and not self._links.not_stale:  # all are stale
+        all_links_seem_dead = not self._links.not_stale
+        if link.is_up and self._connector.plan.is_partial and all_links_seem_dead:
             return link.extend(now, _CUT_OFF_SECONDS)
-        return (is_late or self._load.is_overloaded) and link.extend(now)
+        if is_late or self._load.is_overloaded:
+            return link.extend(now)
+        return False
 
     def _expire(self, link: Link, now: Instant) -> None:
         """Handle a connection that has timed out, according to its state."""
         if link.state is LinkState.HANDSHAKE:
-            failure = DialFailure.HUNG if link.last_heard == link.opened else DialFailure.SILENT
+            has_sent_nothing = link.last_heard == link.opened
+            failure = DialFailure.HUNG if has_sent_nothing else DialFailure.SILENT
             self._lifecycle.close(link, "the handshake took too long", now, failure)
         elif link.state is LinkState.DUPLICATE:
             self._lifecycle.duplicate_expired(link, now)

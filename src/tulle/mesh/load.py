@@ -54,17 +54,19 @@ class Load:
         self.extra_timeout = 0.0
         """Seconds to add to a timeout for each message that another daemon must send."""
         self._peak_delay = 0.0  # the longest recent single delay, which decays over time
-        self._sampled_at = self._suspended_at = -math.inf
-        """The times of the last ``sample``, and of the last suspension of batching."""
+        self._sampled_at = -math.inf  # the time of the last ``sample``
+        self._suspended_at = -math.inf  # when a link failure last suspended the batching
         self._failures = 0  # the last total that ``note_failures`` got
 
     def sample(self, delay: float, hosts: int, now: float) -> None:
         """Record that a tick runs ``delay`` seconds late. ``hosts`` is the size of the cluster."""
         elapsed, self._sampled_at = now - self._sampled_at, now
-        self._peak_delay = max(self._peak_delay * 0.5 ** (elapsed / _PEAK_HALF_LIFE), min(delay, _MAX_PEAK))
+        decayed_peak = self._peak_delay * 0.5 ** (elapsed / _PEAK_HALF_LIFE)
+        self._peak_delay = max(decayed_peak, min(delay, _MAX_PEAK))
         # One sample at most doubles the average, because a pause of the whole machine is no overload.
         plausible = min(delay, max(self.average_delay, _HARMLESS_DELAY) / _MAX_WEIGHT)
-        self.average_delay += min(elapsed / _AVERAGE_SECONDS, _MAX_WEIGHT) * (plausible - self.average_delay)
+        weight = min(elapsed / _AVERAGE_SECONDS, _MAX_WEIGHT)
+        self.average_delay += weight * (plausible - self.average_delay)
         excess = max(0.0, self.average_delay - _HARMLESS_DELAY)
         self.extra_timeout = min(excess * (_GAIN + _GAIN_PER_HOST * hosts), MAX_SECONDS)
 

@@ -39,7 +39,8 @@ def parse_name(text: str) -> PeerName:
     pattern = _SHORT_GROUP if gap else _GROUP
     missing = 6 - len(left) - len(right)
     well_formed = all(pattern.match(group) for group in (*left, *right))
-    if not well_formed or (missing < 1 if gap else missing != 0):
+    has_right_length = missing >= 1 if gap else missing == 0  # ``::`` stands for at least one group
+    if not well_formed or not has_right_length:
         raise ValueError(f"{text!r} is not a peer name; write it as 02:00:00:00:00:01 or ::1")
     groups = [*left, *["00"] * missing, *right]
     name = PeerName(int("".join(group.zfill(2) for group in groups), 16))

@@ -1,6 +1,8 @@
 """A host with a disk and the containers of one Compose project, for simulations of the claims.
 
-It has the daemon's gossip channel and decisions. Only the observations come from a model.
+A *claim* is a gossiped record by which a host reserves a service's data, so that no other host starts that
+service on an empty or outdated volume. The host uses the daemon's real gossip channel, and its real
+decisions (``plan``, ``DataOwners``). Only the ``Observations`` of containers and disks are simulated.
 """
 
 from collections.abc import Iterator, Sequence, Set
@@ -29,7 +31,9 @@ SERVICES: dict[str, dict[str, Access]] = {
     "proxy": {"./pages": Access.READS},
     "queue": {"queue:": Access.WRITES},  # a data store without a volume
 }
-"""The mounts of each service, by the name of their volume."""
+"""The mounts of each service, by the name of their volume. The name also tells the kind of storage:
+``./pages`` is a directory of the project, ``queue:`` is inside the container, and others are named volumes.
+"""
 
 
 @dataclass(eq=False)
@@ -48,13 +52,15 @@ class Container:
 
 @dataclass
 class ClaimHost:
+    """One host. ``disk`` has its copy of each volume, by name."""
+
     id: PeerName
     disk: dict[str, Copy] = field(default_factory=dict)
     containers: dict[str, Container] = field(default_factory=dict)
     """By service."""
     is_on: bool = True
-    _deadlines: Deadlines = field(default_factory=dict)
-    _serials: Iterator[int] = field(default_factory=count)
+    _deadlines: Deadlines = field(default_factory=dict)  # the timers that each ``plan`` passes to the next
+    _serials: Iterator[int] = field(default_factory=count)  # tell a recreated volume from the deleted one
 
     def __post_init__(self) -> None:
         self.channel = ContainersChannel(HostRecord(host=self.id, name=str(self)))
@@ -76,13 +82,14 @@ class ClaimHost:
     def start(self, service: str) -> bool:
         """Returns whether the start was allowed."""
         self.create(service)
-        if self.owners.refusal(self.id, self._observed(service), list(map(self._observed, self.containers))):
+        if self.owners.refusal(self.id, self._observed(service), self._all_observed()):
             return False
         self.containers[service] = Container(has_run=True, runs=True)
         self.channel.put(ContainerRecord(id=f"{self} {service}", project=PROJECT, service=service))
         return True
 
     def down(self, *, with_volumes: bool) -> None:
+        """``docker compose down``: remove all containers, and the data inside them."""
         for service in self.containers:
             self.channel.remove(f"{self} {service}")
         self.containers.clear()
@@ -91,13 +98,13 @@ class ClaimHost:
                 del self.disk[name]
 
     def claim(self, service: str) -> None:
+        """Take the service's data over from its owner."""
         self.create(service)
-        for claim in takeover(
-            self.owners, self.id, PROJECT, service, list(map(self._observed, self.containers))
-        ):
+        for claim in takeover(self.owners, self.id, PROJECT, service, self._all_observed()):
             self.channel.claim(claim)
 
     def release(self, service: str) -> None:
+        """End the claims on a service's data, by gossiping a record that ends each claim."""
         owners = self.owners
         for claim in released_by(owners, service):
             self.channel.claim(ending(claim, is_released=claim in owners.standing))
@@ -105,7 +112,7 @@ class ClaimHost:
     # -- what the daemon does --------------------------------------------------------------------------------
 
     def serving(self) -> list[str]:
-        """The services that run, and are not cut off."""
+        """The services that run, and that no other host's claim cuts off from the network."""
         owners, running = self.owners, (name for name, each in self.containers.items() if each.runs)
         return [name for name in running if self.is_on and not owners.obstacle(self.id, self._observed(name))]
 
@@ -113,6 +120,7 @@ class ClaimHost:
         gossip(other.channel, other.id, self.channel, hosts, now)
 
     def reconcile(self, connected: Set[PeerName], now: Instant) -> None:
+        """Let the daemon's ``plan`` decide which claims this host should have, and write them."""
         claims = self.channel.project_claims(PROJECT)
         own = [claim for claim in claims if claim.host == self.id]
         seen = Observations(
@@ -120,7 +128,7 @@ class ClaimHost:
             project=PROJECT,
             members=self.channel.peers,
             connected=connected,
-            containers=list(map(self._observed, self.containers)),
+            containers=self._all_observed(),
             volumes=[
                 self._mount(name, Access.WRITES)
                 for name in self.disk
@@ -132,6 +140,9 @@ class ClaimHost:
         result = plan(claims, seen, self._deadlines, now.mono)
         self._deadlines = result.deadlines
         write_claims(self.channel, own, result.claims)
+
+    def _all_observed(self) -> list[LocalContainer]:
+        return [self._observed(service) for service in self.containers]
 
     def _observed(self, service: str) -> LocalContainer:
         container = self.containers[service]
@@ -152,7 +163,7 @@ def gossip(
 ) -> None:
     """Send all that the ``sender``'s channel knows about these ``hosts`` to another host's channel."""
     for payload in source.encode_some("", frozenset(hosts), now):
-        target.merge("", payload, sender, False, now)
+        target.merge("", payload, sender, broadcast=False, now=now)
 
 
 def write_claims(channel: ContainersChannel, before: Sequence[Claim], wanted: Sequence[Claim]) -> None:
@@ -165,6 +176,6 @@ def write_claims(channel: ContainersChannel, before: Sequence[Claim], wanted: Se
 
 
 def _volume(name: str) -> Volume:
-    if name.startswith("./"):
+    if name.startswith("./"):  # its key names the service that writes it
         return Volume(storage=Storage.DIRECTORY, key=f"wiki:{name[1:]}", path=name[2:], shown=name)
     return Volume(storage=Storage.CONTAINER if ":" in name else Storage.NAMED, key=name, shown=name)

@@ -43,10 +43,12 @@ def join(
     offset in the isolated network's subnet, so it is unique.
     """
     name = project_of(ident)
-    variant = crc32(ident.encode()) >> 8 & 1  # 0 or 1
+    variant = (crc32(ident.encode()) >> 8) & 1  # 0 or 1
     labels = {"by": f"{variant}-{_COLLIDING_LABELS.get((name, variant), 0)}"}
     network = channel.find(name) or channel.create(Network(name=name, subnet="", labels=labels), now)
     offset = int(interface.ip) - int(interface.network.network_address)
-    if interface.network.prefixlen < network.range.prefixlen and offset >= network.range.num_addresses - 1:
+    is_smaller_subnet = network.range.prefixlen > interface.network.prefixlen
+    broadcast_offset = network.range.num_addresses - 1
+    if is_smaller_subnet and offset >= broadcast_offset:
         return None
     return network, network.range.network_address + offset

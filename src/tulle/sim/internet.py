@@ -52,15 +52,15 @@ class DatagramReceiver(Protocol):
 class Internet:
     """Delivers datagrams to hosts' sockets, through the NAT routers and over the simulated ``paths``.
 
-    Hosts are identified by their own IP addresses. Each arrival is added to the hash ``trace``, which shows
-    whether two runs differ.
+    Hosts are identified by their own IP addresses. Each arrival is added to the hash that the constructor
+    gets as ``trace``, which shows whether two runs differ. ``overhead`` counts the traffic of each host.
     """
 
     def __init__(self, clock: Clock, paths: Paths, trace: blake2b) -> None:
         self._clock, self._paths = clock, paths
         self._routers: dict[str, Nat] = {}  # by their outside address
-        self._router_by_host: dict[str, Nat] = {}
-        self._sockets: dict[str, DatagramReceiver] = {}
+        self._router_by_host: dict[str, Nat] = {}  # lacks the hosts without NAT
+        self._sockets: dict[str, DatagramReceiver] = {}  # the sleeve's, by the host's address
         self.wireguard_devices: dict[str, DatagramReceiver] = {}
         self.overhead = Overhead()
         self._run_hash = trace
@@ -143,16 +143,16 @@ class Internet:
         if seen_as is None:
             return None
         router = self._routers.get(target.ip)
-        owner = target if router is None else router.forwards_to(seen_as, target.port, self._clock.mono)
-        if owner is None or not self._paths.datagrams_pass(source.ip, owner.ip):
+        receiver = target if router is None else router.forwards_to(seen_as, target.port, self._clock.mono)
+        if receiver is None or not self._paths.datagrams_pass(source.ip, receiver.ip):
             return None
-        return owner.ip, seen_as
+        return receiver.ip, seen_as
 
     def _has_route(self, source: str, target: str) -> bool:
         """Whether there is a route to this address: private addresses exist only in their own site."""
-        nat, router = self._router_by_host.get(source), self._routers.get(target)
-        if router is not None and router is nat:
-            return router.hairpin
+        own_router, router_at_target = self._router_by_host.get(source), self._routers.get(target)
+        if router_at_target is not None and router_at_target is own_router:
+            return router_at_target.hairpin  # whether it sends datagrams for its outside address back inside
         return self.may_dial(source, target)
 
     def _share_router(self, source: str, target: str) -> bool:
@@ -161,12 +161,13 @@ class Internet:
     def _arrive(self, origin: str, seen_as: UdpAddress, target: UdpAddress, datagram: Datagram) -> None:
         """Deliver a datagram of the host ``origin``, whose source address after NAT is ``seen_as``."""
         router = self._routers.get(target.ip)
-        owner = target if router is None else router.inward(seen_as, target.port, self._clock.mono)
+        receiver = target if router is None else router.inward(seen_as, target.port, self._clock.mono)
         sockets = self.wireguard_devices if datagram.wireguard else self._sockets
-        socket = None if owner is None else sockets.get(owner.ip)
-        if owner is None or socket is None or not self._paths.datagrams_pass(origin, owner.ip):
+        socket = None if receiver is None else sockets.get(receiver.ip)
+        if receiver is None or socket is None or not self._paths.datagrams_pass(origin, receiver.ip):
             return
-        if datagram.size + UDP_HEADERS - ETHERNET_HEADER <= self._paths.mtu(origin, owner.ip):
+        ip_packet_size = datagram.size + UDP_HEADERS - ETHERNET_HEADER  # ``UDP_HEADERS`` includes Ethernet's
+        if ip_packet_size <= self._paths.mtu(origin, receiver.ip):
             self._run_hash.update(
                 _HASHED_ARRIVAL.pack(self._clock.mono, datagram.index, crc32(datagram.message))
             )

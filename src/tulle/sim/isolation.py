@@ -3,6 +3,8 @@
 The data path tells networks apart by a number in their containers' MAC addresses, so frames are checked by
 comparing these numbers. A *component* is a group of hosts that can reach each other. Each check returns a
 description of the first violation, or "".
+
+A machine's ``memberships`` have the isolated network of each container, and its address there.
 """
 
 from collections.abc import Iterable, Sequence
@@ -35,16 +37,21 @@ def within_component(
     """
     assert machine.daemon is not None
     directory, inside = machine.daemon.names.directory, {other.name for other in component}
-    answer = set(answer)
-    origins = {key.origin for address in answer for key in directory.resolving_to(int(address))}
-    # The first case: all addresses are from outside, and none of them is live.
-    if origins and origins.isdisjoint(inside) and not any(directory.at(int(address)) for address in answer):
+    addresses = set(answer)
+    # ``at`` returns the live DNS records of an address, and ``resolving_to`` also the last-resort records.
+    # A record's ``origin`` is its host.
+    origins = {key.origin for address in addresses for key in directory.resolving_to(int(address))}
+    all_are_outside = bool(origins) and origins.isdisjoint(inside)
+    if all_are_outside and not any(directory.at(int(address)) for address in addresses):  # the last resort
         return set()
-    if machine.daemon.reach is not None:  # without frames, there are no direct paths
-        return answer
-    beyond = machine.daemon.node.reachable - inside  # the second case: hosts behind a direct path
+    simulates_frames = machine.daemon.reach is None  # ``reach`` is the transport that replaces frames
+    if not simulates_frames:  # there are no direct paths
+        return addresses
+    behind_direct_paths = machine.daemon.node.reachable - inside
     return {
-        address for address in answer if any(key.origin not in beyond for key in directory.at(int(address)))
+        address
+        for address in addresses
+        if any(key.origin not in behind_direct_paths for key in directory.at(int(address)))
     }
 
 
@@ -86,7 +93,7 @@ def _wrong_addresses(component: Sequence[Machine]) -> str:
             first + number
             for first, block in blocks.items()
             for number in range(256)
-            if block.bits[number // 8] >> number % 8 & 1
+            if block.bits[number // 8] & (1 << (number % 8))
         }
         if known != wanted:
             return (
@@ -97,29 +104,38 @@ def _wrong_addresses(component: Sequence[Machine]) -> str:
 
 def _wrong_answers(component: Sequence[Machine]) -> str:
     """Checks that DNS answers have all addresses on the client's own network, and no others."""
-    members: dict[str, dict[str, set[IPv4Address]]] = {}  # by network ID and DNS name
+    members = _named_addresses(component)
+    # Some names of every network, so that each client also asks for names that it must not resolve.
+    hostnames = [name for _, names in sorted(members.items()) for name in sorted(names)[:CHECKED_NAMES]]
+    for machine in component:
+        one_client_per_network = {
+            network.id: (network, address) for network, address in machine.memberships.values()
+        }
+        for network, client in one_client_per_network.values():
+            for hostname in hostnames:
+                wanted = members.get(network.id, {}).get(hostname, set())
+                resolved = _resolve(machine, network, client, hostname)
+                if within_component(machine, component, resolved) != wanted:
+                    return f"h{machine.number} answers {hostname} on {network.name} with {sorted(resolved)}"
+    return ""
+
+
+def _named_addresses(component: Sequence[Machine]) -> dict[str, dict[str, set[IPv4Address]]]:
+    """The containers' addresses on isolated networks, by network ID and DNS name."""
+    members: dict[str, dict[str, set[IPv4Address]]] = {}
     for machine in component:
         for ident, hostname, _ in machine.named:
             if ident in machine.memberships:
                 network, address = machine.memberships[ident]
                 members.setdefault(network.id, {}).setdefault(hostname, set()).add(address)
-    for machine in component:
-        here = {network.id: (network, address) for network, address in machine.memberships.values()}
-        for network, client in here.values():
-            for _, names in sorted(members.items()):
-                for hostname in sorted(names)[:CHECKED_NAMES]:
-                    wanted = members.get(network.id, {}).get(hostname, set())
-                    resolved = _resolve(machine, network, client, hostname)
-                    if within_component(machine, component, resolved) != wanted:
-                        return (
-                            f"h{machine.number} answers {hostname} on {network.name} with {sorted(resolved)}"
-                        )
-    return ""
+    return members
 
 
 def _resolve(machine: Machine, network: Network, client: IPv4Address, hostname: str) -> set[IPv4Address]:
     """Resolve a name as the container with the address ``client`` on this network would."""
     assert machine.daemon is not None
+    # A view is what a client may resolve: here, only its own network's zone. The zone leaves out the hosts
+    # that use an overlapping subnet for another network.
     foreign_hosts = frozenset(machine.daemon.networks.foreign_hosts(network))
     view = View(frozenset({Zone(zone_of(network.name), network.range, foreign_hosts)}), shared=False)
     machine.daemon.answers.set_views(machine.daemon.networks.subnets, {client: view})

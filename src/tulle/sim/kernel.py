@@ -25,7 +25,7 @@ from tulle.sim.network import Network
 from tulle.sim.packets import CONTAINER_ETHERTYPE, HOPS, Packet
 from tulle.sim.wireguard import SimulatedWireguard
 
-_ECHO_HEAD = struct.Struct(">IB")
+_ECHO_HEAD = struct.Struct(">IB")  # a magic number, and ``_ASK`` or ``_ANSWER``
 _ASK, _ANSWER = 1, 2
 _PING, _PONG = b"ping", b"pong"
 BY_SLEEVE = "0.0.16.0"
@@ -69,7 +69,8 @@ class Kernel:
         """The addresses from which the firewall accepts tunnelled frames, and until when."""
         self._partners: set[ShortId] = set()
         """The hosts with which containers have exchanged pings since the last ``take_traffic``."""
-        self._pings: Counter[ShortId] = Counter()  # sent and received, until they count as bulk
+        self._pings: Counter[ShortId] = Counter()
+        """By host, the pings that were sent and received since it was last reported as bulk traffic."""
         self.ping_replies: Counter[ShortId] = Counter()  # by the host that replied
         network.add_kernel(self)
 
@@ -85,6 +86,7 @@ class Kernel:
         """Accept frames from the tables' VXLAN hops, and from former hops for ``SENDER_GRACE`` longer."""
         self.tables = tables
         leaving_at = self._network.clock.mono + SENDER_GRACE
+        # All senders get the deadline. The loop then lifts it for those that are still hops.
         self.senders = {address: min(until, leaving_at) for address, until in self.senders.items()}
         for hop in (*tables.direct.values(), *tables.routes.values()):
             if hop.transport is TransportKind.VXLAN:
@@ -153,7 +155,8 @@ class Kernel:
             else:
                 self.ping_replies[frame.src] += 1
         elif frame.ethertype == ECHO_ETHERTYPE and _is_request(frame.payload):
-            self._answer(frame, source, relayed=packet.hops < HOPS or source == BY_SLEEVE)
+            has_passed_a_relay = packet.hops < HOPS
+            self._answer(frame, source, may_use_routes=has_passed_a_relay or source == BY_SLEEVE)
         elif self.tap is not None:  # a control frame: the daemon also learns which neighbour sent it
             sender = self._in_tables(source)
             arrived = ControlFrame(
@@ -161,18 +164,18 @@ class Kernel:
             )
             self.tap.frame(arrived.encode())
 
-    def _answer(self, request: ControlFrame, source: str, relayed: bool) -> None:
+    def _answer(self, request: ControlFrame, source: str, may_use_routes: bool) -> None:
         """Reply to an echo, as ``answer_echo`` in ``host/bpf/control.h`` does.
 
-        The reply goes directly if the echo came from its sender's own address, and by the routes if it was
-        relayed.
+        The reply goes directly if the echo came from its sender's own address. Otherwise it follows the
+        routes if it ``may_use_routes``, or is not sent.
         """
         magic, _ = _ECHO_HEAD.unpack_from(request.payload)
         payload = _ECHO_HEAD.pack(magic, _ANSWER) + request.payload[_ECHO_HEAD.size :]
         src = ShortId(self.tables.self_id or 0)
         hop = self.tables.direct.get(request.src)
         direct = hop is not None and hop.remote_ip == source
-        if direct or relayed:
+        if direct or may_use_routes:
             delivery = Delivery.DIRECT if direct else Delivery.ROUTED
             self._forward(
                 Packet(ControlFrame(request.src, src, request.ethertype, payload, delivery=delivery))

@@ -33,7 +33,7 @@ def order_dependence(daemons: Sequence[Daemon], rng: Random, now: Instant) -> st
 
 
 def _topology(daemons: Sequence[Daemon], now: Instant) -> object:
-    topology = Topology(PeerSummary(BYSTANDER, "bystander", 1, 0, None, ()))
+    topology = Topology(PeerSummary(BYSTANDER, "bystander", uid=1, version=0, short_id=None, connections=()))
     for daemon in daemons:
         topology.merge(daemon.node.mesh.peers().values())
     return dict(topology.peers)

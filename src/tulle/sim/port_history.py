@@ -2,6 +2,13 @@
 
 It is the counterpart of ``claim_history`` for ports, and checks ``Promise.PORT_OWNER``. The hosts have the
 daemon's gossip channel and ``claim_plan``. The checks do not read the claims, only which backends serve.
+
+After each step, the connected hosts converge. At most one project may then serve the port among them.
+``PortHistory`` also tracks which project the promise protects, the *owner*:
+
+- A project becomes the owner when it serves the port while all hosts are connected.
+- It stops being the owner ``KEPT_SECONDS`` after its last ``down``, or when a user runs ``claim``.
+- After a ``claim``, there is no owner until the claimed project, the *heir*, serves the port.
 """
 
 from itertools import permutations
@@ -24,6 +31,7 @@ from tulle.sim.promises import Promise, Violation
 PORT = Port("tcp", 443)
 PROJECTS = "blog", "shop"
 _WEIGHTS = {"up": 6, "down": 3, "claim": 1, "wait": 3, "partition": 2, "repair": 3}
+"""How likely each kind of step is."""
 
 
 class _Host:
@@ -61,13 +69,13 @@ class PortHistory:
         self._hosts = [_Host(PeerName(number + 1)) for number in range(HOSTS)]
         self._isolated: set[_Host] = set()
         self._owner = ""
-        """The project that all hosts have seen serve, and that no other project may replace; or ""."""
+        """The project that no other project may replace; "" if there is none."""
         self._owner_hosts: set[_Host] = set()
-        """The hosts on which the owner has run since then."""
+        """The hosts on which the owner served when all were last connected, and has had no ``down``."""
         self._kept_until = 0.0
         """When the owner may lose the port, after its last ``down`` on those hosts."""
         self._heirs: set[str] = set()
-        """The projects to which a user has handed the port, until the handover is seen to be complete."""
+        """The heir, or both projects if the outcome of a ``claim`` is uncertain. Empty without a handover."""
 
     def play(self, length: int) -> None:
         """Raises Violation."""
@@ -76,7 +84,8 @@ class PortHistory:
                 (verb,) = self._rng.choices(list(_WEIGHTS), list(_WEIGHTS.values()))
                 self._step(self._rng.choice(self._hosts), verb, self._rng.choice(PROJECTS))
                 connected = [host for host in self._hosts if host not in self._isolated]
-                for group in (connected, *([host] for host in self._hosts if host in self._isolated)):
+                alone = [[host] for host in self._hosts if host in self._isolated]
+                for group in (connected, *alone):
                     self._converge(group)
                     self._check(group)
         except Violation as violation:
@@ -97,7 +106,8 @@ class PortHistory:
             case "claim":
                 host.channel.claim(host.channel.port_owners.takeover(PORT, project))
                 # In a partition, the command may lose to an earlier one that its host does not know.
-                self._owner, self._heirs = "", set(PROJECTS) if self._isolated else {project}
+                self._heirs = set(PROJECTS) if self._isolated else {project}
+                self._owner = ""
             case "wait":
                 self._now += self._rng.choice((5, 400, 700))
                 if not self._owner_hosts and self._now >= self._kept_until:
@@ -115,7 +125,10 @@ class PortHistory:
             for host, other in permutations(group, 2):
                 gossip(other.channel, other.id, host.channel, everybody, Instant(self._now, 0.0))
             for host in self._rng.sample(group, len(group)):
-                queue = [InQueue(0, name, name, is_ready=True) for name in sorted(_serving(group))]
+                queue = [
+                    InQueue(place=0, name=project, project=project, is_ready=True)
+                    for project in sorted(_serving(group))
+                ]
                 host.reconcile(queue, self._now)
             if before == [host.channel.generation for host in group]:
                 return
@@ -127,7 +140,9 @@ class PortHistory:
             raise Promise.PORT_OWNER.broken(f"{sorted(serving)} share the port")
         if self._owner and serving - {self._owner}:
             raise Promise.PORT_OWNER.broken(f"{min(serving)} has taken the port of {self._owner}")
-        if serving and len(group) == HOSTS and self._heirs in (set(), serving):
+        all_are_connected = len(group) == HOSTS
+        is_handover_over = not self._heirs or self._heirs == serving
+        if serving and all_are_connected and is_handover_over:
             self._owner, self._heirs = min(serving), set()
             self._owner_hosts = {host for host in group if host.serving()}
 

@@ -17,6 +17,7 @@ DOMAIN = "tulle.internal."
 UNIVERSE = IPv4Network("10.32.0.0/20")
 WIRES = Quality(latency=0.002, spread=0.004)  # a LAN
 WAN = Quality(latency=0.026, spread=0.004, loss=0.01)
+_NUMBER_BITS = 20  # the low bits of a peer ID, which have the host's number
 
 
 @dataclass(frozen=True, slots=True)
@@ -87,10 +88,12 @@ class Settings:
         for index, site in enumerate(self.sites, 1):
             if site.subnet and number in site.hosts:
                 subnet = IPv4Network(site.subnet)
+                # Each change of address moves a host past all hosts of its site, to an unused address.
                 position = site.hosts.index(number) + len(site.hosts) * self.readdressed.count(number)
-                address = subnet[2 + position]
+                address = subnet[2 + position]  # hosts begin at .2
                 # Behind NAT, the site's number makes an address unique.
-                return f"{address}@{index}" if site.kind else str(address), subnet.prefixlen
+                ip = f"{address}@{index}" if site.kind else str(address)
+                return ip, subnet.prefixlen
         return ip_of(number), 8
 
     def target(self, number: int) -> str:
@@ -113,12 +116,12 @@ class Settings:
 
 def name_of(number: int, life: int = 0) -> PeerName:
     """The peer ID of host ``number``. A host that loses its disk gets a new ID, with a higher ``life``."""
-    return PeerName((life << 20) + number)
+    return PeerName((life << _NUMBER_BITS) + number)
 
 
 def host_of(name: PeerName) -> int:
     """The number of the host with this peer ID."""
-    return int(name) & 0xFFFFF
+    return int(name) & ((1 << _NUMBER_BITS) - 1)
 
 
 def ip_of(number: int) -> str:

@@ -103,12 +103,10 @@ class SimulatedTransport:
 
     def status(self, link: LinkId) -> TransportStatus:
         if self._paths[link].works:
-            return TransportStatus(TransportState.ESTABLISHED, DEFAULT_MTU, None, False, "")
+            return _status(TransportState.ESTABLISHED, mtu=DEFAULT_MTU)
         if self._paths[link].neighbour.translated:
-            return TransportStatus(
-                TransportState.UNUSABLE, None, None, False, "a router translates addresses"
-            )
-        return TransportStatus(TransportState.TRYING, None, None, False, "no frames pass")
+            return _status(TransportState.UNUSABLE, reason="a router translates addresses")
+        return _status(TransportState.TRYING, reason="no frames pass")
 
     def needed_path_mtu(self, link: LinkId) -> int | None:
         """None: all paths have the same MTU."""
@@ -117,3 +115,7 @@ class SimulatedTransport:
     def collect(self) -> list[TransportEvent]:
         events, self._events = self._events, []
         return events
+
+
+def _status(state: TransportState, mtu: int | None = None, reason: str = "") -> TransportStatus:
+    return TransportStatus(state, mtu, rtt=None, encrypted=False, reason=reason)

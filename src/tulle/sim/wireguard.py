@@ -58,9 +58,10 @@ class SimulatedWireguard:
         """
         before, self._configured = self._configured, {peer.address: peer for peer in peers}
         for address, peer in self._configured.items():
-            if before.get(address, peer).attempt != peer.attempt:
+            old = before.get(address)
+            if old is not None and old.attempt != peer.attempt:
                 self.endpoints[address] = peer.endpoint
-            elif before.get(address) != peer:
+            elif old != peer:  # new or changed; without a configured endpoint, the kernel keeps its own
                 self.endpoints[address] = peer.endpoint or self.endpoints.get(address)
 
     def forget_others(self, in_use: Collection[str]) -> None:
@@ -71,7 +72,16 @@ class SimulatedWireguard:
     def send(self, peer: str, packet: Packet) -> None:
         if (leg := self.first_leg(peer)) is not None:
             size = len(packet.frame.payload) + WIREGUARD_HEADERS - UDP_HEADERS
-            self._send(leg, Datagram(0, 0, b"", size, packet, (self.address, peer), leg.slots))
+            datagram = Datagram(
+                index=0,
+                number=0,
+                message=b"",
+                size=size,
+                packet=packet,
+                wireguard=(self.address, peer),
+                slots=leg.slots,
+            )
+            self._send(leg, datagram)
 
     def first_leg(self, peer: str) -> Leg | None:
         """The first leg of a packet for this peer: to the peer or to its relay. None if it is dropped."""
@@ -82,16 +92,19 @@ class SimulatedWireguard:
         for path in self.relay_tables.paths:
             if path.alias == endpoint:
                 return Leg(source, UdpAddress(path.ip, path.port), (path.own_slot, path.peer_slot))
-        return None if endpoint.port in ALIAS_PORTS else Leg(source, endpoint, None)  # None: a stale alias
+        if endpoint.port in ALIAS_PORTS:  # an alias whose path has been removed
+            return None
+        return Leg(source, endpoint, slots=None)
 
     def second_leg(self, source: UdpAddress, slots: Slots) -> Leg | None:
         """How this host forwards a packet as a relay; None if it does not."""
         if slots is None:
             return None
-        sender, receiver = map({client.slot: client for client in self.relay_tables.clients}.get, slots)
+        clients = {client.slot: client for client in self.relay_tables.clients}
+        sender, receiver = clients.get(slots[0]), clients.get(slots[1])
         if sender is None or receiver is None or (sender.ip, sender.port) != source:
             return None
-        for address in self.addresses:
+        for address in self.addresses:  # send from the address at which the receiver knows this relay
             if without_site(address) == receiver.local_ip:
                 return Leg(
                     address, UdpAddress(receiver.ip, receiver.port), (sender.slot + FORWARDED, receiver.slot)

@@ -7,6 +7,13 @@ or more for a configured target.
 The latest configuration must win, even if the current link was configured on the other host. So a new target
 ranks above the earlier targets, and above ``seen``, the highest preference that any link of this host has
 had. For example, after a link with preference 4, ``host connect a b`` gives ``a`` 6 and ``b`` 5.
+
+If the operator specifies a DNS name again, it may resolve to a new address by now. The new preference must
+then replace a link to the old address. That takes three steps:
+
+1. ``add`` keeps the old addresses, and sets ``preference_if_moved``.
+2. ``resolved`` finds a new address, applies that preference, and sets ``may_outrank_link``.
+3. The connector checks for a link with a lower preference, and clears that flag.
 """
 
 import math
@@ -37,11 +44,9 @@ class ConfiguredTarget:
         self.is_seed = False
         """Whether it only served to find the cluster. ``host add`` and ``host invite`` pick such targets."""
         self.may_outrank_link = False
-        """Whether the preference has risen, and the connector has not yet checked for a link with the old
-        value."""
+        """Whether the connector still has to check for a link with a lower preference."""
         self.preference_if_moved: int | None = None
-        """Set if the operator has specified this DNS name again. If the next lookup finds a new address, the
-        target gets this preference. None after that lookup."""
+        """The preference that applies if the next lookup finds a new address. None after that lookup."""
 
     @property
     def hosts(self) -> int:
@@ -76,12 +81,13 @@ class ConfiguredTargets:
             self._by_text = {}
         best = max([_PRIVATE, *(configured.preference for configured in self), seen])
         added = {
-            target.text: ConfiguredTarget(target, now, best + len(targets) - number)
+            target.text: ConfiguredTarget(target, due=now, preference=best + len(targets) - number)
             for number, target in enumerate(targets)
         }
         for text, configured in added.items():
             if text in previous and not configured.target.is_literal:  # a DNS name that is specified again
-                configured.ips, configured.preference_if_moved = previous[text].ips, configured.preference
+                configured.ips = previous[text].ips
+                configured.preference_if_moved = configured.preference
         self._by_text = added | {text: kept for text, kept in self._by_text.items() if text not in added}
         return list(added.values())
 
@@ -92,9 +98,9 @@ class ConfiguredTargets:
         Targets without a saved preference keep their order, and move above all others and above ``seen``.
         """
         best = max(_PRIVATE, seen, *filter(None, saved.values()))
+        shift = best - _PRIVATE  # ``add`` has numbered the targets upwards from ``_PRIVATE``
         for text, configured in self._by_text.items():
-            # ``add`` has numbered the targets upwards from ``_PRIVATE``; they now begin above ``best``.
-            configured.preference = saved.get(text) or configured.preference + best - _PRIVATE
+            configured.preference = saved.get(text) or (configured.preference + shift)
 
     def remove(self, text: str) -> list[Address]:
         """Remove all spellings of a target, such as ``10.0.0.7`` and ``10.0.0.7:6783``.
@@ -110,17 +116,20 @@ class ConfiguredTargets:
             for name, kept in self._by_text.items()
             if self._host_and_port(kept.target) != self._host_and_port(target)
         }
-        return self.addresses_of(ConfiguredTarget(target, math.inf))
+        return self.addresses_of(ConfiguredTarget(target, due=math.inf))
 
     def resolved(self, host: str, ips: Sequence[str]) -> None:
         """Process the result of a DNS lookup; ``ips`` is empty if it failed."""
         for configured in self:
             if configured.target.host == host and not configured.target.is_literal:
                 configured.error = None if ips else f"the name {host} does not resolve"
-                if configured.preference_if_moved and not set(ips) <= set(configured.ips):
-                    configured.preference, configured.may_outrank_link = configured.preference_if_moved, True
+                has_new_address = not set(ips) <= set(configured.ips)
+                if configured.preference_if_moved and has_new_address:
+                    configured.preference = configured.preference_if_moved
+                    configured.may_outrank_link = True
                 configured.preference_if_moved = None
-                configured.ips = tuple(dict.fromkeys(ips)) or configured.ips
+                if ips:  # a failed lookup keeps the old addresses
+                    configured.ips = tuple(dict.fromkeys(ips))
 
     def addresses(self) -> list[Address]:
         return [address for configured in self for address in self.addresses_of(configured)]

@@ -69,18 +69,18 @@ def private_ips_elsewhere(
     reached another host at a private address. ``reached`` has the address of each link and direct path.
     """
     own = entries.get(host, HostAddresses())
-    behind_nat = {
-        other: entry
-        for other, entry in entries.items()
-        if (routers := _router_ips(entry)) and routers.isdisjoint(_router_ips(own))
-    }
-    if not behind_nat:
+    behind_other_routers = {other for other, entry in entries.items() if _is_behind_other_router(entry, own)}
+    if not behind_other_routers:
         return set()
-    neighbours = {other for other in reached.keys() & entries if _has_private(entries[other], reached[other])}
-    near_subnets = {own.subnet, *(entries[other].subnet for other in neighbours)}
-    far = {other for other, entry in behind_nat.items() if entry.subnet not in near_subnets}
+    reached_privately = {
+        other for other in reached.keys() & entries if _is_own_private_address(entries[other], reached[other])
+    }
+    near_subnets = {own.subnet, *(entries[other].subnet for other in reached_privately)}
+    far = {other for other in behind_other_routers if entries[other].subnet not in near_subnets}
+    far_private_ips = {ip for other in far for ip, _ in entries[other].announced if is_private(ip)}
+    # Private addresses are not unique. An address that a near host has too must still be dialled.
     near_ips = {ip for other in entries.keys() - far for ip, _ in entries[other].announced}
-    return {ip for other in far for ip, _ in entries[other].announced if is_private(ip)} - near_ips
+    return far_private_ips - near_ips
 
 
 @lru_cache(maxsize=4 * MAX_PEERS)
@@ -94,7 +94,13 @@ def private_range(ip: str) -> str | None:
     return next((subnet for subnet in _PRIVATE if ip_address(ip) in ip_network(subnet)), None)
 
 
-def _has_private(entry: HostAddresses, address: Address) -> bool:
+def _is_behind_other_router(entry: HostAddresses, own: HostAddresses) -> bool:
+    """Whether the host of ``entry`` is behind NAT, and shares no router with the host of ``own``."""
+    routers = _router_ips(entry)
+    return bool(routers) and routers.isdisjoint(_router_ips(own))
+
+
+def _is_own_private_address(entry: HostAddresses, address: Address) -> bool:
     """Whether this address is private, and one that the host has announced as its own."""
     return any(ip == address[0] and is_private(ip) for ip, _ in entry.announced)
 
@@ -103,8 +109,8 @@ def _has_private(entry: HostAddresses, address: Address) -> bool:
 def _router_ips(entry: HostAddresses) -> frozenset[str]:
     """The addresses of a host's NAT routers: where others see it, although it does not announce them.
 
-    Addresses in its own subnet and IPv6 addresses are left out. They are former, floating or temporary
-    addresses of the host itself.
+    Unlike ``outside_ip``, this returns all such addresses, including dialled ones. Addresses in the host's
+    own subnet and IPv6 addresses are left out. They are old, floating or temporary addresses of the host.
     """
     if not entry.subnet:
         return frozenset()

@@ -22,8 +22,14 @@ STABLE_SECONDS = 60.0
 class DialTarget:
     """One address that the mesh dials, with its retry time and its last error.
 
-    It waits until ``due``, is connecting after ``dial``, and is connected after ``opened``. When the attempt
-    or the connection ends, it waits again, unless it ``gave_up``.
+    It waits until ``due``, is connecting after ``dial``, and is connected after ``opened``. One of these
+    methods ends the attempt or the connection, and decides when the next attempt is due:
+
+        failed          after the backoff interval; without backoff until ``eager_until``
+        lost            immediately if the connection was stable, otherwise after the backoff interval
+        superseded      after a first backoff interval
+        yield_to_ipv4   after a *head start*, in which the host's IPv4 address can connect first
+        give_up         never
     """
 
     def __init__(self, address: Address, due: float, expected_peer: PeerName | None) -> None:
@@ -52,7 +58,7 @@ class DialTarget:
         """When a connection to this IPv6 address was closed to let IPv4 go first. While it is set, the next
         connection is kept, because IPv4 may not work. It is cleared when a link to the host ends, or when an
         attempt finds no daemon."""
-        self._dialled_at: float | None = None
+        self._dialled_at: float | None = None  # like ``last_attempt``, but None while it waits
         self._backoff = Backoff()
 
     @property
@@ -63,11 +69,13 @@ class DialTarget:
     @property
     def deadline(self) -> float | None:
         """When the attempt in progress times out."""
-        return self._dialled_at + DIAL_SECONDS if self._dialled_at is not None and self.link is None else None
+        if self._dialled_at is None or self.link is not None:  # no attempt, or its connection has opened
+            return None
+        return self._dialled_at + DIAL_SECONDS
 
     @property
     def is_yielding(self) -> bool:
-        """Whether this IPv6 target only waits for the end of IPv4's head start."""
+        """Whether this IPv6 target has let IPv4 go first, and has not been dialled again since."""
         return self.yielded_at is not None and self.last_attempt <= self.yielded_at
 
     def dial(self, mono: float) -> None:
@@ -82,7 +90,8 @@ class DialTarget:
     ) -> None:
         """The attempt failed: retry after the backoff interval."""
         fast = self._dialled_at is not None and mono - self._dialled_at < FAST_FAILURE_SECONDS
-        found_no_daemon = failure in (DialFailure.SILENT, DialFailure.CLOSED) and self.link is None
+        has_opened = self.link is not None
+        found_no_daemon = failure in (DialFailure.SILENT, DialFailure.CLOSED) and not has_opened
         is_eager = mono < self.eager_until and found_no_daemon
         if found_no_daemon:
             self.yielded_at = None

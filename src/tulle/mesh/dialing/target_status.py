@@ -69,6 +69,7 @@ class TargetStatus:
         has_left = target.peer in self.left and target.peer not in self._topology.peers
         needs_no_link = target.peer in self._topology.peers and self._table.need(target) is not Need.LINK
         if link is None and (has_left or needs_no_link or self._table.is_out_of_reach(target)):
+            # The missing link is not a problem.
             state = TargetState.IGNORED
         waiting = state in (TargetState.WAITING, TargetState.FAILED)
         return TargetView(
@@ -94,12 +95,13 @@ class TargetStatus:
             return False
         if target.failure in (DialFailure.REJECTED, DialFailure.HUNG):  # a daemon is there
             return False
-        hosts = self._book.searchable_hosts()
-        has_had_links = self._seen.highest > 0  # the highest address preference of any link so far
-        is_last_host = not hosts and has_had_links  # all other hosts have been removed
+        other_hosts = self._book.searchable_hosts()  # the hosts that this host dials if it loses them
+        # Each link records its address's preference, which is above 0 for a configured target.
+        has_had_links = self._seen.highest > 0
+        is_last_host = not other_hosts and has_had_links  # all other hosts have been removed
         if not self._links.up and not is_last_host:  # the cluster is still to be found
             return False
-        unreached = hosts - self._links.up.keys() - self._book.direct_paths.keys()
+        unreached = other_hosts - self._links.up.keys() - self._book.direct_paths.keys()
         return target.address not in map(self._book.address_of, unreached)
 
     def _unresolved(self, configured: ConfiguredTarget) -> TargetView:

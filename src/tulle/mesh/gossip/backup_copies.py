@@ -24,7 +24,7 @@ RECENT_SECONDS = 5.0
 """A change is recent for at least this long: long enough for a failed link to be replaced."""
 MAX_RECENT_KEYS = 32
 """How many changed keys are remembered for each channel and period."""
-COPIES = 2
+COPIES = 2  # see ``backup_recipients``
 
 
 def backup_recipients(
@@ -36,6 +36,7 @@ def backup_recipients(
     only the ``COPIES`` that follow ``me`` in the order of peer IDs do. Otherwise, in a full mesh, every host
     would send a copy to every other host.
     """
+    # First the IDs above ours, then the order wraps around to the lowest ID.
     in_turn = sorted(neighbours & linked_to_source, key=lambda peer: (peer < me, peer))
     return {*(neighbours - linked_to_source), *in_turn[:COPIES]}
 

@@ -48,9 +48,9 @@ class Coalescing:
     def defer(self, channel: str, keys: Keys, sender: PeerName | None) -> None:
         """Forward these changes with the first ``tick`` after the pause."""
         self._next_at.setdefault(channel, -math.inf)
-        before, first = self._waiting.get(channel, (NO_KEYS, sender))
+        earlier_keys, earlier_sender = self._waiting.get(channel, (NO_KEYS, sender))
         # A neighbour is skipped only if it has sent all of the combined changes.
-        self._waiting[channel] = (before | keys, sender if first == sender else None)
+        self._waiting[channel] = (earlier_keys | keys, sender if earlier_sender == sender else None)
 
     def add(self, channel: str, keys: Keys, sender: PeerName, now: Instant) -> None:
         """A neighbour sent changes. They are forwarded immediately if there were none shortly before."""

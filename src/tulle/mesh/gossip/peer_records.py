@@ -60,7 +60,8 @@ class PeerRecords[R: Record](ABC):
         self._records: dict[PeerName, R] = {}  # the gossiped records, including our own
         self._known: Mapping[PeerName, PeerSummary] = {}
         self._early = EarlyRecords()
-        self._sent_at, self._due = -math.inf, math.inf  # our last announcement; the next delayed one
+        self._sent_at = -math.inf  # when our record was last broadcast
+        self._due = math.inf  # when a postponed broadcast is due
         self._encoded_for: tuple[int, list[PeerName]] = (-1, [])  # generation and peers of ``_encoded``
         self._encoded: list[bytes] = []
         """The last encoding of the complete state, from which every digest is computed."""
@@ -111,8 +112,12 @@ class PeerRecords[R: Record](ABC):
         records = self._decode(payload)
         if records is None:
             return Merged(NO_KEYS, NO_KEYS)
-        fresh = frozenset(name for name, record in records.items() if self._merge_one(name, record, now))
-        return Merged(frozenset(name for name in records if name in self._records), fresh)
+        fresh = []
+        for name, record in records.items():
+            if self._merge_one(name, record, now):
+                fresh.append(name)
+        stored = frozenset(name for name in records if name in self._records)
+        return Merged(received=stored, fresh=frozenset(fresh))
 
     def receive(self, dialect: str, payload: bytes, src: PeerName, now: Instant) -> None:  # noqa: B027
         """Ignored: this channel sends nothing to single peers."""
@@ -128,7 +133,7 @@ class PeerRecords[R: Record](ABC):
             return False
         if name == self._me:  # from an earlier run, or from a peer with our peer ID
             self._put(name, record)
-            self._announce(now)
+            self._announce(now)  # overrides it with a higher version, if its contents are wrong
             return False
         if old is None and not self._early.admit(name, now):
             return False
@@ -142,7 +147,7 @@ class PeerRecords[R: Record](ABC):
         """
         last, own = self._records.get(self._me), self._own
         if own is None or (last is not None and last == own._replace(version=last.version)):
-            self._due = math.inf
+            self._due = math.inf  # there is no record yet, or only its version differs
         elif now.mono < self._sent_at + MIN_INTERVAL:
             self._due = self._sent_at + MIN_INTERVAL
         else:

@@ -22,8 +22,9 @@ from tulle.mesh.peername import PeerName
 STALLED_AFTER = 60.0
 _CHECK_INTERVAL = 5.0
 """Seconds between checks of the doubts. A reply, or the complete state on a new link, may take as long."""
-_FIRST_REQUEST, _REQUEST_INTERVAL = HEARTBEAT_SECONDS + _CHECK_INTERVAL, 20.0
-"""Seconds from the start of a doubt to our first request, and between further requests."""
+_FIRST_REQUEST = HEARTBEAT_SECONDS + _CHECK_INTERVAL
+"""Seconds from the start of a doubt to our first request. An ordinary heartbeat is due before then."""
+_REQUEST_INTERVAL = 20.0  # seconds between further requests
 _NEW_LINK = ""
 """Stands for the channel's name in the doubt about a new link."""
 
@@ -70,28 +71,40 @@ class Stalls:
     def tick(self, now: float) -> None:
         if now < self.due:
             return
-        doubted_since = self._review(now)
+        self._review_links(now)
+        doubted_since = self._drop_expired_doubts(now)
+        # Forget the neighbours that have no doubt left.
         self._linked_at = {peer: self._linked_at[peer] for peer in doubted_since}
         self._requested_at = {peer: at for peer, at in self._requested_at.items() if peer in doubted_since}
         overdue = {peer for peer, since in doubted_since.items() if now >= since + STALLED_AFTER}
-        # A neighbour becomes stalled only after a request. It stays so if ``link_up`` forgets the request.
-        self._stalled = overdue & (self._stalled | self._requested_at.keys())
+        # ``link_up`` forgets the request, so that the new link gets its own. A stalled neighbour was asked.
+        were_asked = self._stalled | self._requested_at.keys()
+        self._stalled = overdue & were_asked
+        self._send_requests(doubted_since, now)
+        self.due = now + _CHECK_INTERVAL if doubted_since else math.inf
+
+    def _send_requests(self, doubted_since: dict[PeerName, float], now: float) -> None:
         for peer, since in doubted_since.items():
             link, requested_at = self._links.up.get(peer), self._requested_at.get(peer, -math.inf)
-            if link is None or now < link.up_since + _CHECK_INTERVAL:
+            if link is None or now < link.up_since + _CHECK_INTERVAL:  # the complete state may be under way
                 continue
             if now >= max(since + _FIRST_REQUEST, requested_at + _REQUEST_INTERVAL):
                 self._requested_at[peer] = now
                 self._request(link)
-        self.due = now + _CHECK_INTERVAL if doubted_since else math.inf
 
-    def _review(self, now: float) -> dict[PeerName, float]:
-        """Drop the doubts that are over. Returns the beginning of each neighbour's oldest doubt."""
+    def _review_links(self, now: float) -> None:
+        """Note which doubted neighbours have a link. Data after a link's first seconds ends its doubt."""
         for peer in self._linked_at:
             if (link := self._links.up.get(peer)) is not None:
                 self._linked_at[peer] = now
                 if link.last_heard >= link.up_since + _CHECK_INTERVAL:
                     self.matches(_NEW_LINK, peer)
+
+    def _drop_expired_doubts(self, now: float) -> dict[PeerName, float]:
+        """Drop the doubts about neighbours that have had no link for ``STALLED_AFTER`` seconds.
+
+        Returns the beginning of each remaining neighbour's oldest doubt.
+        """
         oldest: dict[PeerName, float] = {}
         for doubts in self._doubts.values():
             for peer, since in list(doubts.items()):

@@ -38,18 +38,19 @@ class AcceptLimit:
         host."""
         source_bucket = self._sources.get(source) or TokenBucket(RARE_BURST, RARE_PER_SECOND)
         if not self._has_more_than(_FOR_RARE, mono):
-            is_rare = source_bucket.ready_at(mono) <= mono
+            is_rare = source_bucket.ready_at(mono) <= mono  # its own bucket has a token now
             if not is_rare or not self._has_more_than(0, mono):
                 return False
             if not self._has_more_than(_FOR_KNOWN, mono) and not is_known():
                 return False
         self._all.take(mono)
         source_bucket.take(mono)
-        self._sources.pop(source, None)
+        self._sources.pop(source, None)  # move it to the end, so that the first source is the oldest
         self._sources[source] = source_bucket
         if len(self._sources) > _MAX_SOURCES:
             del self._sources[next(iter(self._sources))]
         return True
 
     def _has_more_than(self, reserved: int, mono: float) -> bool:
+        """Whether the shared bucket has a token besides the ``reserved`` tokens."""
         return self._all.ready_at(mono, reserved + 1) <= mono

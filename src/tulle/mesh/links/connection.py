@@ -85,8 +85,8 @@ class Link:
         # The results of the handshake.
         self.hello: PeerHello | None = None  # what the other end has said about itself
         self.feature_names: frozenset[str] = frozenset()  # the features in its handshake
-        self.conn_id, self.conn_uid = conn_id, 0
-        """Our random number in the handshake, and its XOR with the peer's, which both ends know."""
+        self.conn_id = conn_id  # our random number in the handshake
+        self.conn_uid = 0  # the XOR of both ends' ``conn_id``, so it is the same at both ends
         self.transports: tuple[str, ...] = ()  # those that both ends offer
         self.both_trusted = False  # each end has the other in its trusted subnets
         self.preference = preference  # how much the end that dialled prefers this address
@@ -104,7 +104,7 @@ class Link:
         # Liveness.
         self.last_heard = now.mono  # when the other end last sent anything
         self.lost_address = False  # ``local`` has been removed from the host, which makes the link ``stale``
-        self.silent = False
+        self.silent = False  # the reply to a ``probe`` is overdue
         self.may_hang = False
         """The unanswered ``probe`` asks whether the daemon hangs, while its kernel carries frames."""
         self.may_be_dropped = False
@@ -164,13 +164,13 @@ class Link:
             self._timeout_at = now.mono + TIMEOUT_SECONDS
         try:
             return self.session.receive(data)
-        finally:
+        finally:  # even a failed handshake may have a reply, which tells the other end about the failure
             self.queue.add_raw(self.session.data_to_send())
 
     def set_hello(self, hello: PeerHello, conn_uid: int) -> None:
         self.hello = hello
         self.conn_uid = conn_uid
-        if not self.outbound:
+        if not self.outbound:  # the end that has dialled decides the preference
             self.preference = hello.preference or 0
 
     def promote(self, now: Instant) -> None:
@@ -207,9 +207,10 @@ class Link:
     def set_established(self, established: bool) -> None:
         """Record whether container frames pass."""
         self.state = LinkState.ESTABLISHED if established else LinkState.PENDING
-        # If frames stop too, the cause is the underlay and not a hung daemon, so clear ``may_hang``. TCP
-        # recovers later than the frames do, and the flag would make routes avoid the working link until then.
-        self.may_hang &= established
+        if not established:
+            # Frames have stopped too, so the cause is the underlay and not a hung daemon. TCP recovers later
+            # than the frames do, and the flag would make routes avoid the working link until then.
+            self.may_hang = False
 
     def probe(self, now: Instant, seconds: float, extra_silence: float = 0.0) -> None:
         """Ask the other end for a heartbeat, and time out after ``seconds`` without a reply.
@@ -235,8 +236,9 @@ class Link:
         if now.mono >= self._heartbeat:
             self._heartbeat = now.mono + HEARTBEAT_SECONDS
             self.queue.add_message(Heartbeat())
-            for payload in self.key_renewal.messages(now.mono) if self.key_renewal else ():
-                self.queue.add_message(KeyExchange(payload))
+            if self.key_renewal:
+                for payload in self.key_renewal.messages(now.mono):
+                    self.queue.add_message(KeyExchange(payload))
 
     def timed_out(self, now: Instant) -> bool:
         return now.mono >= self._timeout_at

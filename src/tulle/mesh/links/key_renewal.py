@@ -34,7 +34,8 @@ _STEPS = 1 << 16  # the number of different times that ``renewal_time`` can choo
 def renewal_time(now: float, random_number: int) -> float:
     """When to renew a new key. The times are scattered over the last third of ``MAX_KEY_AGE``, because many
     keys begin together after an outage."""
-    return now + MAX_KEY_AGE * (1 - random_number % _STEPS / _STEPS / 3)
+    fraction = (random_number % _STEPS) / _STEPS  # from 0 to below 1
+    return now + MAX_KEY_AGE * (1 - fraction / 3)
 
 
 class KeyRenewal:

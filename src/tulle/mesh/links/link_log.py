@@ -47,12 +47,14 @@ class LinkLog:
 
     def ended(self, link: Link, reason: str, was_up: bool, kind: DialFailure, now: Instant) -> None:
         """Log a closed connection. ``was_up``: it was the link to its peer."""
-        ip, is_shown = link.remote[0], True
-        if was_up and kind is not DialFailure.REJECTED:
+        ip = link.remote[0]
+        if was_up and kind is not DialFailure.REJECTED:  # the host was accepted, so its failures are over
+            is_shown = True
             self._last_seen = {failure: seen for failure, seen in self._last_seen.items() if failure.ip != ip}
         else:
             is_shown = self._is_new(_Failure(ip, reason, was_up), now.mono)
-            if is_shown and link.hello is None and not link.outbound:
+            is_unauthenticated = link.hello is None and not link.outbound
+            if is_shown and is_unauthenticated:
                 is_shown = self._unauthenticated_lines.take(now.mono)
         text = "closed until traffic needs it" if reason is Planned.IDLE else reason
         self._emit(Log("info" if is_shown else "debug", f"{describe(link)}: {text}"))

@@ -75,9 +75,10 @@ class Problems:
         problem. The problem ends when one of these hosts passes a handshake (``accepted``) with a peer ID
         other than ``shared_id``.
         """
-        last = self._seen.pop((about, text), _Sighting(-MEMORY_SECONDS))
+        long_ago = _Sighting(mono=-MEMORY_SECONDS)
+        last = self._seen.pop((about, text), long_ago)  # removed and added, to keep the oldest problem first
         is_new = mono - last.mono >= MEMORY_SECONDS
-        self._seen[about, text] = _Sighting(mono, hosts, shared_id, 1 if is_new else last.times + 1)
+        self._seen[about, text] = _Sighting(mono, hosts, shared_id, times=1 if is_new else last.times + 1)
         same_kind = [key for key in self._seen if key[0] is about]
         for key in same_kind[:-MAX_REMEMBERED]:
             del self._seen[key]
@@ -114,4 +115,5 @@ class Problems:
             for (kind, text), last in self._seen.items()
             if kind is about and mono - last.mono < MEMORY_SECONDS and last.times >= min_times
         ]
-        return [text for text in texts if not text.startswith(_UNKNOWN_HOST)] or texts
+        specific = [text for text in texts if not text.startswith(_UNKNOWN_HOST)]
+        return specific or texts

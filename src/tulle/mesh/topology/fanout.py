@@ -59,7 +59,7 @@ class Fanout:
         """The neighbours to which we forward a change from ``sender`` (None: our own change)."""
         natives = self._links.natives()
         weave_peers = self._links.up.keys() - natives
-        chosen = natives
+        chosen = natives  # for our own change, or a change from Weave Net
         if sender in natives:
             linked_to_sender = self.neighbours_of(sender)
             candidates = self._topology.graph.mask(natives & linked_to_sender)
@@ -72,10 +72,10 @@ class Fanout:
     def must_tell(self, neighbour: PeerName, sender: PeerName | None) -> bool:
         """Whether a new neighbour depends on us for changes from ``sender``."""
         natives = self._links.natives()
-        if sender not in natives:
+        if sender not in natives:  # our own change, or a change from Weave Net, goes to all tulle neighbours
             return True
         linked_to_sender = self.neighbours_of(sender)
-        candidates = self._topology.graph.mask(natives & linked_to_sender - {neighbour})
+        candidates = self._topology.graph.mask((natives & linked_to_sender) - {neighbour})
         return neighbour not in linked_to_sender and self._is_our_turn(neighbour, candidates)
 
     def neighbours_of(self, name: PeerName | None) -> set[PeerName]:
@@ -97,15 +97,19 @@ class Fanout:
         """
         graph = self._topology.graph
         ours = _rank(self._me, neighbour)
-        candidates &= ~graph.mask(self._failed_neighbours(neighbour))
+        failed = graph.mask(self._failed_neighbours(neighbour))
+        with_working_link = candidates & graph.connections(neighbour) & ~failed
         before_us = 0
-        for bit in bits(candidates & graph.connections(neighbour)):
-            before_us += _rank(graph.names[bit], neighbour) < ours
+        for bit in bits(with_working_link):
+            if _rank(graph.names[bit], neighbour) < ours:
+                before_us += 1
             if before_us >= SENDERS_PER_PEER:
                 return False
         return True
 
 
-def _rank(sender: PeerName, listener: PeerName) -> int:
-    """A hash that orders the peers that may forward changes to ``listener``. The lowest values forward."""
-    return (sender ^ listener * 0x9E3779B1) * 0xC2B2AE3D27D4EB4F & 0xFFFFFFFFFFFFFFFF
+def _rank(forwarder: PeerName, receiver: PeerName) -> int:
+    """A 64-bit hash that orders the peers that may forward changes to ``receiver``. The lowest values
+    forward. The factors only mix the bits, but must be the same on all hosts."""
+    mixed = forwarder ^ (receiver * 0x9E3779B1)
+    return (mixed * 0xC2B2AE3D27D4EB4F) & 0xFFFFFFFFFFFFFFFF

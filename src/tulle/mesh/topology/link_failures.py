@@ -38,7 +38,8 @@ class LinkFailures:
     def __init__(self) -> None:
         self._failed_at: dict[tuple[PeerName, PeerName], float] = {}
         self.count = 0
-        """The number of urgent reports so far, except those about the links of daemons that are starting."""
+        """The number of urgent reports so far, except those about the links of daemons that are starting.
+        When it rises, an overloaded daemon suspends its batching (``Load.note_failures``)."""
         self._starting = Kept[PeerName](STARTUP_SECONDS)
         """The hosts whose daemons have just started."""
 
@@ -55,14 +56,15 @@ class LinkFailures:
         if before is None or before.uid != after.uid or not before.version:
             self._starting.put(after.name, after.name, now)
         failed = failed_links(before, after)
-        is_new = any(
+        has_stable_link_failed = any(
             link not in self._failed_at or now > self._failed_at[link] + FLAP_SECONDS for link in failed
         )
         if len(self._failed_at) > _MAX_LINKS:
             self._failed_at.clear()
         self._failed_at |= dict.fromkeys(failed, now)
-        if is_new:
+        if has_stable_link_failed:
             self._starting.expire(now)
             starting = self._starting.values
-            self.count += any(end not in starting and other not in starting for end, other in failed)
-        return is_new
+            if any(end not in starting and other not in starting for end, other in failed):
+                self.count += 1
+        return has_stable_link_failed

@@ -58,7 +58,9 @@ class MissingPeers:
         natives = sorted(self._links.natives())
         self._interval = min(2 * self._interval, MAX_REQUEST_SECONDS)
         self.due = mono + self._interval if missing else math.inf
-        for name in missing[:MAX_REQUESTED] if natives else ():
+        if not natives:  # there is no tulle neighbour to ask
+            return
+        for name in missing[:MAX_REQUESTED]:
             hop = self._routes.unicast_all.get(name)
             self._request(hop if hop in natives else self._rng.choice(natives), name)
 
@@ -82,7 +84,7 @@ class SelfCorrections:
     def __init__(self) -> None:
         self.due = math.inf
         self._interval = 0.0
-        self._allowed_at = -math.inf
+        self._allowed_at = -math.inf  # the earliest time for another correction
 
     def contradicted(self, mono: float) -> None:
         """A peer sent a description of us that is not ours."""

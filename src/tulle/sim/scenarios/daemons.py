@@ -101,7 +101,10 @@ def relay_without_a_daemon(plan: Plan) -> None:
     plan.do(Converge())
     order = plan.rng.sample(plan.hosts, len(plan.hosts))
     # A random spanning tree stays unblocked, so all hosts remain connected.
-    kept = {frozenset((host, plan.rng.choice(order[:place]))) for place, host in enumerate(order) if place}
+    kept = set()
+    for place in range(1, len(order)):
+        parent = plan.rng.choice(order[:place])
+        kept.add(frozenset((order[place], parent)))
     for pair in combinations(plan.hosts, 2):
         if frozenset(pair) not in kept and plan.rng.random() < 0.5:
             plan.do(Block(*pair), Block(*reversed(pair)))

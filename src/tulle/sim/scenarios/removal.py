@@ -122,9 +122,10 @@ def donation_in_flight(plan: Plan) -> None:
     victim = plan.rng.choice((2, 3))
     _empty(plan, victim)
     plan.wait(3 + plan.rng.random() * 70)
-    plan.do(Rmpeer(5 - victim, victim, force=True))  # by the other of hosts 2 and 3
+    survivor = 2 if victim == 3 else 3
+    plan.do(Rmpeer(survivor, victim, force=True))
     plan.wait(5)
-    _launches(plan, (1, 5 - victim), 10)
+    _launches(plan, (1, survivor), 10)
     plan.do(Converge(90, answered=False))
 
 

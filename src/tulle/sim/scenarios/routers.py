@@ -22,7 +22,8 @@ def some_sites(plan: Plan, hosts: range) -> tuple[Site, ...]:
         size = plan.rng.choice((1, 1, 2))
         here, rest = tuple(rest[:size]), rest[size:]
         lifetime = plan.rng.choice((20.0, 30.0, 120.0))
-        sites.append(Site(here, plan.rng.choice(tuple(Kind)), lifetime, plan.rng.random() < 0.5))
+        kind = plan.rng.choice(tuple(Kind))
+        sites.append(Site(here, kind, lifetime, hairpin=plan.rng.random() < 0.5))
     return tuple(sites)
 
 

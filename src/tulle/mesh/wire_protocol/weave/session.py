@@ -42,10 +42,13 @@ class WeaveSession:
         self._private_key = private_key
         self._waits = waits
         self._key: bytes | None = None
-        self._stream = MessageStream(outbound, features, None) if password is None else None
+        # With a password, the stream needs the session key, so ``_read_key`` creates it.
+        self._stream = MessageStream(outbound, features, key=None) if password is None else None
         self._received = bytearray()
         self._step: _Step | None = self._read_header
-        self._wanted = len(PREFIX) + 2
+        """What to read next: ``_read_header``, ``_read_flag``, and with a password ``_read_key``. None
+        afterwards, when all bytes go to ``_stream``."""
+        self._wanted = len(PREFIX) + 2  # the bytes that ``_step`` needs; first the prefix and two versions
 
     @property
     def session_key(self) -> bytes | None:
@@ -86,9 +89,11 @@ class WeaveSession:
 
         Weave Net gives no reason if the passwords differ, so the step at which the handshake ended must tell.
         """
-        if self._key is not None and not self._open_stream().has_features:
+        ended_after_key_exchange = self._key is not None and not self._open_stream().has_features
+        if ended_after_key_exchange:
             return f"the peer most likely uses another password: {USE_ONE}"
-        if self._step != self._read_flag:
+        ended_before_password_flag = self._step == self._read_flag
+        if not ended_before_password_flag:
             return ""
         ours, theirs = ("no password", "one") if self._password is None else ("a password", "none")
         return f"we use {ours} and the peer most likely uses {theirs}: {USE_ONE}"
@@ -131,7 +136,7 @@ class WeaveSession:
         self._step, self._wanted = self._read_flag, 1
 
     def _read_flag(self) -> None:
-        flag = self._take()[0]
+        flag = self._take()[0]  # 1: the other end uses a password
         if flag not in (0, 1):
             raise BadMessage("the handshake is malformed")
         if flag == 1 and self._password is None:
