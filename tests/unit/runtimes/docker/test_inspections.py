@@ -112,8 +112,12 @@ async def test_a_failure_says_what_could_not_be_read(monkeypatch: pytest.MonkeyP
 
 async def test_a_container_that_starts_before_its_first_inspection_has_its_data(tmp_path: Path) -> None:
     (tmp_path / "rows").touch()
+    stored = tmp_path / "containers/db/config.v2.json"
+    stored.parent.mkdir(parents=True)
+    stored.write_text('{"Config": {"Cmd": ["start-dev"]}}')  # Keycloak then embeds its database
     listed = {
         "Id": "db",
+        "Image": "keycloak:26",
         "Labels": {PROJECT: "shop", SERVICE: "db"},
         "Mounts": [{"Type": "volume", "Name": "shop_data", "Driver": "local"}],
     }
@@ -124,3 +128,4 @@ async def test_a_container_that_starts_before_its_first_inspection_has_its_data(
     writer = DockerInventory(engine, Inventory(Endpoints()), AsyncMock())
     container = await writer.describe_starting("db", str(tmp_path))
     assert [(mount.volume, mount.is_empty) for mount in container.data] == [("shop_data", False)]
+    assert container.is_data_store
