@@ -103,6 +103,7 @@ def _new_chain(host: Rtnl, inside: Rtnl, tulle_bridge: str) -> tuple[list[nft.Ru
     rules += unchecked  # after the checks, because redirected packets arrive on tulle's interface too
     # Close the interfaces that `docker network connect` adds later, even while the daemon is down. They can
     # have any name, so match their kind too. The container's own tunnels and bridges have other kinds.
+    # A veth that the container creates itself is closed too, until the next check accepts it.
     later = [match(meta("iifkind"), kind) for kind in ("veth", *_SUBINTERFACE_KINDS)]
     later.append(match(meta("iifname"), _ENGINE_INTERFACES))
     rules += ((_NEW.name, "a later network", [arrives, DROP]) for arrives in later)
