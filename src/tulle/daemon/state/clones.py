@@ -28,6 +28,7 @@ from tulle.core.node.runner import now
 from tulle.core.record_kinds import CORE_KINDS
 from tulle.daemon.state.identity import (
     Identity,
+    board_record,
     machine_record,
     made_elsewhere,
     moves_records,
@@ -123,7 +124,7 @@ class CloneGuard(Feature):
         log.error("this machine is a copy of a host that still runs, according to %s", event.witness)
         core.ending.set()  # first, so that the daemon stops even if the file cannot be written
         safeguards.write(Path(core.options.state_dir, CLONE_FILE), f"{format_name(identity.name)}\n".encode())
-        self._store(identity.moves.overruling())
+        self._store(self._moves().overruling())
         core.restart()
 
 
@@ -201,6 +202,7 @@ def renew_if_cloned(options: LaunchOptions, store: Store, records: list[Record],
             remove_key(Path(options.state_dir)),
             name_record(random_name(rng)),
             machine_record(machine),
+            board_record(),
         ]
     )
     return store.load()

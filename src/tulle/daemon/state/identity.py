@@ -20,9 +20,9 @@ from tulle.mesh.peername import PeerName, format_name, parse_name
 from tulle.node.records import saved_values
 
 _KIND, _PEER_ID, _MACHINE, _BRIDGE = "daemon", "name", "machine", "bridge"  # a record kind and its keys
-_PENDING_MOVES, _COMPLETED_MOVES = "moves", "completed-moves"
+_BOARD, _PENDING_MOVES, _COMPLETED_MOVES = "board", "moves", "completed-moves"
 _MACHINE_FILES = (Path("/etc/machine-id"), Path("/sys/class/dmi/id/product_uuid"))
-_BOARD_SERIAL = Path("/sys/firmware/devicetree/base/serial-number")
+BOARD_SERIAL = Path("/sys/firmware/devicetree/base/serial-number")
 """A board such as a Raspberry Pi has no DMI, and a copy of its SD card has the same machine ID."""
 _LOCALLY_ADMINISTERED, _MULTICAST = 0x02 << 40, 0x01 << 40  # flags in the first byte of a MAC address
 
@@ -70,13 +70,9 @@ def saved_bridge(records: Iterable[tuple[str, str, bytes]]) -> str | None:
     return next((value.decode(errors="replace") for value in saved_values(records, _KIND, _BRIDGE)), None)
 
 
-def this_machine(files: Iterable[Path] = _MACHINE_FILES, board_serial: Path = _BOARD_SERIAL) -> bytes:
-    """A digest that differs between a machine and one with a copy of its disk; empty if there are no ids.
-
-    The board's serial number has its own digest, which is appended. 0.16 stored only the first part, which
-    ``made_elsewhere`` still accepts as a prefix.
-    """
-    return _digest(files) + _digest([board_serial])
+def this_machine(files: Iterable[Path] = _MACHINE_FILES) -> bytes:
+    """A digest that differs between a machine and one with a copy of its disk; empty if there are no ids."""
+    return _digest(files)
 
 
 def _digest(files: Iterable[Path]) -> bytes:
@@ -89,10 +85,21 @@ def machine_record(machine: bytes) -> Record:
     return Record(_KIND, _MACHINE, machine)
 
 
-def made_elsewhere(records: Iterable[tuple[str, str, bytes]], machine: bytes) -> bool:
-    """Whether another machine wrote these records; False if either machine's digest is unknown."""
-    stored = next(saved_values(records, _KIND, _MACHINE), b"")
-    return bool(machine) and not machine.startswith(stored)
+def board_record() -> Record:
+    """The record with the digest of this board's serial number, which is empty on other machines.
+
+    It is separate from ``machine_record``, because 0.16 would take any change of that record for a move.
+    """
+    return Record(_KIND, _BOARD, _digest([BOARD_SERIAL]))
+
+
+def made_elsewhere(records: Sequence[tuple[str, str, bytes]], machine: bytes) -> bool:
+    """Whether another machine or board wrote these records. An empty digest is unknown, and never differs."""
+    for _, key, current in (machine_record(machine), board_record()):
+        stored = next(saved_values(records, _KIND, key), b"")
+        if current and stored and current != stored:
+            return True
+    return False
 
 
 def count_moves(records: Sequence[Record], machine: bytes) -> Moves:

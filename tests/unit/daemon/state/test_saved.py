@@ -9,6 +9,7 @@ import pytest
 
 from testlib.stand_ins import UNUSED
 from tulle.config.options import LaunchOptions
+from tulle.daemon.state import identity
 from tulle.daemon.state.identity import (
     machine_record,
     made_elsewhere,
@@ -82,7 +83,7 @@ def test_a_copy_of_a_machine_is_another_machine(tmp_path: Path) -> None:
     assert original == this_machine((disk, board)) != b""
     board.write_text("second\n")
     copy = this_machine((disk, board))
-    assert this_machine((missing,), missing) == b""
+    assert this_machine((missing,)) == b""
     record = machine_record(original)
     saved = [("daemon", "name", b"x"), (record.kind, record.key, record.value)]
     assert made_elsewhere(saved, copy)
@@ -92,15 +93,20 @@ def test_a_copy_of_a_machine_is_another_machine(tmp_path: Path) -> None:
     assert not made_elsewhere([("daemon", "machine", b"")], copy)
 
 
-def test_a_copied_sd_card_is_recognized_by_the_serial_number_of_its_board(tmp_path: Path) -> None:
-    card, serial = tmp_path / "machine-id", tmp_path / "serial-number"
-    card.write_text("one\n")
-    of_previous_release = machine_record(this_machine([card], serial))
+def test_a_copied_sd_card_is_recognized_by_the_serial_number_of_its_board(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    serial, machine = tmp_path / "serial-number", this_machine()
+    monkeypatch.setattr(identity, "BOARD_SERIAL", serial)
     serial.write_bytes(b"10000000aaaaaaaa\0")
-    original = this_machine([card], serial)
-    assert not made_elsewhere([of_previous_release], original)
+    assert this_machine() == machine, "after a downgrade, 0.16 compares this digest"
+    assert not made_elsewhere([machine_record(machine)], machine), "the state of 0.16"
+    saved = [machine_record(machine), identity.board_record()]
+    assert not made_elsewhere(saved, machine)
     serial.write_bytes(b"10000000bbbbbbbb\0")
-    assert made_elsewhere([machine_record(original)], this_machine([card], serial))
+    assert made_elsewhere(saved, machine)
+    serial.unlink()
+    assert not made_elsewhere(saved, machine)
 
 
 def test_the_uid_is_never_zero() -> None:
