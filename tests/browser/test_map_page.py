@@ -9,7 +9,7 @@ from browser.conftest import Serve
 from browser.example_networks import Box, Example, large, name_of, small
 from browser.map_page import CHIPS, DETAILS, OUTSIDE, SUMMARY, button, by_id, chip, is_in_sight, search
 from tulle.features.cluster_view.host_view import HostView, host_view
-from tulle.features.gateways.egress import GatewayReport
+from tulle.features.gateways.egress_status import GatewayReport
 from tulle.features.gateways.vpn import ClientReport
 from tulle.features.map.host_list import host_rows
 from tulle.features.published_ports.reports import PortReport

@@ -9,8 +9,9 @@ from node.host_rows import host_row
 from testlib.problem_codes import provoked
 from testlib.stand_ins import UNUSED
 from tulle.datapath.tables import ShortId
-from tulle.features.gateways import egress, hosts
-from tulle.features.gateways.earlier_routes import EarlierRoutes
+from tulle.features.gateways import earlier_routes, egress, hosts
+from tulle.features.gateways.earlier_routes import RECONNECT, EarlierRoutes
+from tulle.features.gateways.egress_status import EgressStatus
 from tulle.host.maps.egress import Destination
 from tulle.mesh.peername import PeerName
 from tulle.problems import Code
@@ -23,12 +24,12 @@ OWN_ID, OTHER_ID = ShortId(11), ShortId(12)
 EVERYWHERE = Destination(0, INTERNET)
 
 
-@pytest.mark.parametrize(("delay", "expected"), [(1, OTHER_ID), (egress.RECONNECT + 1, OWN_ID)])
+@pytest.mark.parametrize(("delay", "expected"), [(1, OTHER_ID), (RECONNECT + 1, OWN_ID)])
 async def test_a_setting_that_arrives_late_waits_for_its_host(
     delay: float, expected: ShortId, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     clock = SimpleNamespace(mono=0.0)
-    for module in (egress, hosts):
+    for module in (earlier_routes, egress, hosts):
         monkeypatch.setattr(module, "now", lambda: clock)
     monkeypatch.setattr(egress, "_attached", set)
     caplog.set_level("INFO")
@@ -39,10 +40,10 @@ async def test_a_setting_that_arrives_late_waits_for_its_host(
     node.forwards_to.return_value = False
     node.settings.of_kind.return_value = []
     path = Mock(**{"tables.self_id": OWN_ID, "container_maps.egress.standby.written": {}})
-    earlier = EarlierRoutes({EVERYWHERE: OTHER_ID}, OWN_ID)
-    gateways = egress.EgressGateways(
-        SimpleNamespace(node=node), hosts.GatewayHosts(node), GatewayReports(), UNUSED, earlier
-    )
+    known = hosts.GatewayHosts(node)
+    earlier = EarlierRoutes(node, known, {EVERYWHERE: OTHER_ID}, OWN_ID)
+    gateways = egress.EgressGateways(SimpleNamespace(node=node), known, GatewayReports(), UNUSED, earlier)
+    status = EgressStatus(node, known, gateways, earlier)
 
     async def active_after(seconds: float) -> ShortId:
         clock.mono += seconds
@@ -58,11 +59,11 @@ async def test_a_setting_that_arrives_late_waits_for_its_host(
     assert await active_after(0) == expected
     name = "h2" if expected == OTHER_ID else "h1"
     assert caplog.messages == [f"packets from the shared network to the internet leave through {name}"]
-    assert [report.through for report in gateways.reports()] == [name]
+    assert [report.through for report in status.reports()] == [name]
 
     path.container_maps.egress.gateways.apply.side_effect = OSError("no memory")
     with pytest.raises(OSError, match="no memory"):
         await gateways.update(path)
     assert "the kernel refused the routes to egress gateways (no memory)" in provoked(
-        Code.GATEWAY_UNAPPLIED, gateways.problems()
+        Code.GATEWAY_UNAPPLIED, status.problems()
     )
