@@ -29,7 +29,7 @@ from tulle.features.traefik.file_backends import addresses_of, desired_backend, 
 from tulle.features.traefik.files import Files, encode
 from tulle.features.traefik.schema import Addresses, Backend, Offer
 from tulle.features.traefik.servers import records_at, served_configuration
-from tulle.features.traefik.static_configuration import why_withheld
+from tulle.features.traefik.static_configuration import UNREAD, Finding, Verdict, find_constraints
 from tulle.host.concurrency.checks import Check
 from tulle.mesh.peername import PeerName
 from tulle.names.nameserver import Nameserver
@@ -73,8 +73,9 @@ class FileProvider:
         self._constraints: dict[Path, set[str]] = {}
         """The constraints of each directory's Traefiks. A backend must match all of them."""
         self._encoded: dict[Path, _Encoded] = {}
-        self._withheld: dict[str, str] = {}
-        """By container ID: why a Traefik gets no file, or "" if it may. See ``_withheld_directories``."""
+        self._findings: dict[str, Finding] = {}
+        """By container ID: what was found in the static configuration of each Traefik that lacks tulle's
+        constraints label. See ``_writable_directories``."""
 
     async def load(self) -> None:
         self._exchange.offers = await asyncio.to_thread(self._files.read_offers)
@@ -125,8 +126,9 @@ class FileProvider:
 
     def unapplied(self) -> Iterator[Unapplied]:
         own = self._exchange.own or Offer()
-        # An empty ``Offer()`` has neither Traefiks nor backends.
-        if self._node.names is None and self.proxies() and own != Offer():
+        has_traefik_or_backend = own != Offer()
+        is_dns_off = self._node.names is None
+        if is_dns_off and self.proxies() and has_traefik_or_backend:
             yield Unapplied("Traefik", "needs DNS, which is off on this host", "remove the option --no-dns")
         for container in self._containers():
             is_running = container.state is RunState.RUNNING
@@ -150,9 +152,10 @@ class FileProvider:
                 reason = "has no effect, because it does not mount tulle's directory for Traefik"
                 yield Unapplied(label_of(CONSTRAINTS, container.shown), reason, "give the label to Traefik")
             return
-        if why := self._withheld.get(container.id):
+        finding = self._findings.get(container.id, UNREAD)
+        if finding.verdict is Verdict.WITHHELD:
             remedy = f"copy the expression to the container's label {CONSTRAINTS}; an empty one selects all"
-            yield Unapplied(subject, f"gets no routes, because {why}", remedy)
+            yield Unapplied(subject, f"gets no routes, because {finding.reason}", remedy)
         elif any(self._constraints.get(path, own_constraints) != own_constraints for path in directories):
             reason = "is limited by the constraints of another Traefik with the same directory"
             yield Unapplied(subject, reason, f"let one of them mount {directories[0]}-NAME instead")
@@ -216,49 +219,49 @@ class FileProvider:
         names = self._node.names  # None if DNS is off
         if self._exchange.own is None:
             return None  # this host's containers are not known yet, so the previous daemon's files stay
-        withheld = await self._withheld_directories()
+        writable = await self._writable_directories()
         if names is not None:
             self._forget_lost_hosts(names)
-            self._encoded = {
-                directory: self._encode(directory, names) for directory in self._directories.keys() - withheld
-            }
+            self._encoded = {directory: self._encode(directory, names) for directory in writable}
         configurations = {directory: encoded.data for directory, encoded in self._encoded.items()}
         await asyncio.to_thread(self._files.write, configurations, dict(self._exchange.offers))
         if names is None or not self._directories:
             return None
         return STARTUP_INTERVAL if names.is_learning else REPAIR_INTERVAL
 
-    async def _withheld_directories(self) -> set[Path]:
-        """The directories that get no file, because their Traefik might serve containers that it should
-        exclude.
+    async def _writable_directories(self) -> list[Path]:
+        """The directories that get a file: those whose Traefiks would serve no container that they exclude.
 
-        A Traefik without tulle's constraints label may have constraints in its static configuration file,
-        which tulle does not apply. That file can be read only while Traefik runs (``why_withheld``). Until
-        then, an existing file from tulle is kept up to date, so that a restart finds its routes, but none is
-        created.
+        A Traefik without tulle's constraints label may have constraints in its static configuration, which
+        tulle does not apply. That configuration can be read only while Traefik runs. Until then, an existing
+        file from tulle is kept up to date, so that a restart finds its routes, but none is created.
         """
         traefiks = [container for container in self._containers() if self._mounted(container)]
         unlabelled = [traefik for traefik in traefiks if not _has_constraints_label(traefik)]
         pids = {traefik.id: traefik.pid for traefik in unlabelled if traefik.runs and traefik.pid}
         directories = list(self._directories)
 
-        def read() -> tuple[dict[str, str], set[Path]]:
-            """The results for the Traefiks that still run, and the directories that have a file."""
+        def read() -> tuple[dict[str, Finding], set[Path]]:
+            """The findings for the Traefiks that still run, and the directories that have a file."""
             with_file = set(filter(self._files.has_configuration, directories))
-            results = {ident: why_withheld(pid) for ident, pid in pids.items()}
-            return {ident: why for ident, why in results.items() if why is not None}, with_file
+            findings = {ident: find_constraints(pid) for ident, pid in pids.items()}
+            return {ident: finding for ident, finding in findings.items() if finding != UNREAD}, with_file
 
-        reasons, with_file = await asyncio.to_thread(read)
-        known = self._withheld | reasons  # a stopped Traefik keeps its last result
-        self._withheld = {traefik.id: known[traefik.id] for traefik in unlabelled if traefik.id in known}
-        allowed, refused = set(with_file), set[Path]()
-        for traefik in traefiks:
-            why = self._withheld.get(traefik.id)  # None: its static configuration has not been read
-            if traefik not in unlabelled or why == "":
-                allowed.update(self._mounted(traefik))
-            elif why:
-                refused.update(self._mounted(traefik))
-        return self._directories.keys() - (allowed - refused)
+        fresh, with_file = await asyncio.to_thread(read)
+        known = self._findings | fresh  # a stopped Traefik keeps its last finding
+        self._findings = {traefik.id: known.get(traefik.id, UNREAD) for traefik in unlabelled}
+
+        def may_write(directory: Path) -> bool:
+            verdicts = {
+                self._findings[traefik.id].verdict if traefik in unlabelled else Verdict.ALLOWED
+                for traefik in traefiks
+                if directory in self._mounted(traefik)
+            }
+            if Verdict.WITHHELD in verdicts:
+                return False
+            return Verdict.ALLOWED in verdicts or directory in with_file
+
+        return list(filter(may_write, self._directories))
 
     def _forget_lost_hosts(self, names: Nameserver) -> None:
         """Drop the offers of disconnected hosts whose backends have no DNS names left. A host without a

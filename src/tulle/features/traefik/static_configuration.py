@@ -12,8 +12,10 @@ import errno
 import os
 import re
 from collections.abc import Iterator
+from enum import Enum, auto
 from itertools import pairwise
 from pathlib import Path
+from typing import NamedTuple
 
 from tulle.host.system.foreign_files import read_text
 
@@ -25,24 +27,45 @@ _CONSTRAINTS = re.compile(  # the key, outside of a comment, with any value but 
 )
 
 
-def why_withheld(pid: int) -> str | None:
-    """Why this Traefik must not get all routes; "" if it may, and None if it has exited. Blocking."""
+class Verdict(Enum):
+    """Whether a Traefik may get tulle's file."""
+
+    UNKNOWN = auto()  # its configuration has not been read, because it does not run
+    ALLOWED = auto()
+    WITHHELD = auto()
+
+
+class Finding(NamedTuple):
+    verdict: Verdict
+    reason: str = ""  # why the file is withheld
+
+
+UNREAD = Finding(Verdict.UNKNOWN)
+
+
+def find_constraints(pid: int) -> Finding:
+    """Search the static configuration of this Traefik. Returns ``UNREAD`` if it has exited. Blocking."""
     process = PROCESSES / str(pid)
     try:
         for name in _candidates(process):
             try:
                 if _CONSTRAINTS.search(read_text(_on_host(process, name), os.O_NOFOLLOW)):
-                    return f"its {name} has constraints"
+                    return Finding(Verdict.WITHHELD, f"its {name} has constraints")
             except FileNotFoundError, NotADirectoryError:
                 continue
             except OSError as error:
-                return f"its {name} may have constraints, and cannot be read ({error.strerror})"
+                return _unreadable(name, error)
         (process / "root").stat()  # if it has exited meanwhile, all files seemed to be missing
     except FileNotFoundError, ProcessLookupError:
-        return None
+        return UNREAD
     except OSError as error:
-        return f"its configuration may have constraints, and cannot be read ({error.strerror})"
-    return ""
+        return _unreadable("configuration", error)
+    return Finding(Verdict.ALLOWED)
+
+
+def _unreadable(what: str, error: OSError) -> Finding:
+    reason = f"its {what} may have constraints, and cannot be read ({error.strerror})"
+    return Finding(Verdict.WITHHELD, reason)
 
 
 def _candidates(process: Path) -> Iterator[str]:

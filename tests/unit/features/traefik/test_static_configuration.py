@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from tulle.features.traefik import static_configuration
-from tulle.features.traefik.static_configuration import why_withheld
+from tulle.features.traefik.static_configuration import UNREAD, Verdict, find_constraints
 
 pytestmark = pytest.mark.gate
 
@@ -41,15 +41,15 @@ def test_constraints_are_found_where_traefik_reads_them(
 ) -> None:
     (process / path).parent.mkdir(parents=True, exist_ok=True)
     (process / path).write_text(text)
-    why = why_withheld(7)
-    assert why is not None
+    verdict, why = find_constraints(7)
+    assert verdict is (Verdict.WITHHELD if is_withheld else Verdict.ALLOWED)
     assert why.endswith(f"{Path(path).name} has constraints") if is_withheld else why == ""
 
 
 def test_what_cannot_be_read_may_have_constraints(process: Path) -> None:
     (process / "root/etc/traefik/traefik.yml").symlink_to("traefik.yml")
-    assert "cannot be read" in str(why_withheld(7))
-    assert why_withheld(8) is None
+    assert "cannot be read" in find_constraints(7).reason
+    assert find_constraints(8) == UNREAD
 
 
 @pytest.mark.parametrize(
@@ -67,13 +67,13 @@ def test_links_resolve_inside_the_container(process: Path, link: str, target: st
     (root / link).symlink_to(target)
     (root / "config").mkdir()
     (root / "config/traefik.yml").write_text("log: {}")
-    assert why_withheld(7) == ""
+    assert find_constraints(7).verdict is Verdict.ALLOWED
     (root / "config/traefik.yml").write_text(SET)
-    assert str(why_withheld(7)).endswith("has constraints")
+    assert find_constraints(7).reason.endswith("has constraints")
 
 
 def test_a_link_does_not_reach_the_hosts_files(process: Path, tmp_path: Path) -> None:
     (tmp_path / "traefik.yml").write_text(SET)
     (process / "root/etc/traefik").rmdir()
     (process / "root/etc/traefik").symlink_to(tmp_path)
-    assert why_withheld(7) == ""
+    assert find_constraints(7).verdict is Verdict.ALLOWED
