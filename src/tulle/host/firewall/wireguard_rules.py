@@ -13,7 +13,13 @@ The rules recognize WireGuard's messages by their start: a byte from 1 to 4, and
 the sleeve begins with a random number or a Weave Net peer's ID, which may look the same, so the rules also
 check a message's length and fixed parts.
 
-A ``Rule`` is (chain, comment, expressions); ``ruleset`` defines the chains.
+A ``Rule`` is (chain, comment, expressions). ``ruleset`` defines the chains:
+
+    chain           hook            priority
+    untracked       output          -310      before connection tracking and the raw table of iptables
+    leaving         postrouting      300      after source NAT, when the output device is final
+    input, forward  the same names    -5      just before the usual packet filters
+    delivered       input            310      after them
 """
 
 from collections.abc import Sequence
@@ -37,8 +43,13 @@ from tulle.host.nftables.expressions import (
 from tulle.host.nftables.nft import Rule
 
 _BOUND = IPv4Network("232.0.0.0/5")
-"""A multicast range that stands in for ``INSIDE``, the hosts' addresses inside WireGuard, while the kernel
-routes a tunnel packet (``bpf/wireguard.h``). ``_unbind`` restores the real destination."""
+"""A multicast range that stands in for ``INSIDE`` while the kernel routes a VXLAN packet.
+
+The eBPF programs cannot specify a tunnel's output device, and a wrong route would leak plaintext. But Linux
+sends a multicast packet through the device that has its source address, whatever the routes say. So the
+programs *bind* the packet to the WireGuard device with a destination in this range (``bpf/wireguard.h``).
+``_unbind`` restores the real destination.
+"""
 _UDP_HEADER = 8
 
 
@@ -60,7 +71,12 @@ _MESSAGES = {
 
 
 def client_rules(device: str, bridge: str) -> list[Rule]:
-    """Accept the VPN clients' packets that ``vpn`` has marked. Put these rules before ``wireguard_rules``."""
+    """Accept the VPN clients' packets that ``vpn`` has marked. Put these rules before ``wireguard_rules``.
+
+    ``vpn`` marks DNS queries ``FOR_HOST``. It marks the packets that may be forwarded ``PUBLISHED``, like
+    those for published ports, because that mark selects the only route to the containers on the bridge. Once
+    routed, they get ``ROUTED``, the usual mark of the containers' forwarded packets.
+    """
     passing = [marks.has(marks.PACKET, marks.PUBLISHED), marks.give(marks.PACKET, marks.ROUTED), ACCEPT]
     arriving = match(meta("iifname"), device)
     return [
