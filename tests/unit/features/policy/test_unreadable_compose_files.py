@@ -6,9 +6,8 @@ from unittest.mock import Mock
 import pytest
 from msgspec.structs import replace
 
-from testlib.stand_ins import UNUSED
 from tulle.core.containers.inventory import ContainerInfo, Runtime
-from tulle.features.policy.status import PolicyStatus
+from tulle.features.policy.lost_default_deny import lost_default_deny
 from tulle.networks.network import Network
 from tulle.networks.options import CLOSED
 from tulle.resources.labels import PROJECT, Labels
@@ -25,15 +24,13 @@ NEW = ContainerInfo(
 )
 
 
-def status(network: Network = NETWORK) -> PolicyStatus:
-    core = Mock()
-    core.runner.node.networks.find = {network.name: network}.get
-    enforcer = SimpleNamespace(problems={}, ruled=list, held=lambda _: [])
-    return PolicyStatus(core, enforcer, UNUSED)
+def refusal(container: ContainerInfo, network: Network = NETWORK) -> str:
+    networks = SimpleNamespace(find={network.name: network}.get)
+    return lost_default_deny(Mock(networks=networks), container)
 
 
 def test_a_new_container_is_refused_on_its_projects_network() -> None:
-    assert f'`{CLOSED}: "true"`' in status().lost_default_deny(NEW)
+    assert f'`{CLOSED}: "true"`' in refusal(NEW)
 
 
 @pytest.mark.parametrize(
@@ -45,7 +42,7 @@ def test_a_new_container_is_refused_on_its_projects_network() -> None:
     ],
 )
 def test_other_containers_start(container: ContainerInfo) -> None:
-    assert not status().lost_default_deny(container)
+    assert not refusal(container)
 
 
 @pytest.mark.parametrize(
@@ -58,4 +55,4 @@ def test_other_containers_start(container: ContainerInfo) -> None:
     ],
 )
 def test_it_starts_on_other_networks(network: Network) -> None:
-    assert not status(network).lost_default_deny(NEW)
+    assert not refusal(NEW, network)
