@@ -19,6 +19,9 @@ _SMALL_SAMPLE = 20
 _LONG_SAMPLE = 10.0
 _MIN_LOST = 3
 """Minimum number of lost datagrams that is significant."""
+_STALE_REPORTS = 2
+"""The other end reads its counters at intervals, so its next report may be from before an event here. The
+counters are sure to include that event only when they have changed this many times."""
 _SMOOTHING = 0.5  # the weight of the latest sample in ``loss``
 
 _LEVELS = ((0.001, math.inf), (0.007, 16), (0.02, 8), (1.0, 4))
@@ -50,7 +53,8 @@ class LossMeter:
         """How many more datagrams arrived in the last sample than were expected. They offset losses in the
         next sample. A surplus comes from reordered datagrams, and from excused probes that the other end's
         counters did not show yet."""
-        self._reports_to_skip = 0  # see ``skip_outage``
+        self._reports_to_skip = 0
+        """How often the other end's counters must change before the next sample starts."""
 
     @property
     def group(self) -> int:
@@ -58,12 +62,8 @@ class LossMeter:
         return 0 if self._limit == math.inf else int(self._limit)
 
     def skip_outage(self) -> None:
-        """Discard the current sample: what is sent while the path is down says nothing about its loss rate.
-
-        The other end reads its counters at intervals. Its first report may be from before the outage, so the
-        next sample starts only when they have changed twice.
-        """
-        self._reports_to_skip = 2
+        """Discard the current sample: what is sent while the path is down says nothing about its loss."""
+        self._reports_to_skip = _STALE_REPORTS
 
     def report(self, received: int, expected: int, excused: int, now: float) -> bool:
         """Evaluate the counters, which are totals since the path was opened. Returns whether ``group`` has
@@ -72,29 +72,45 @@ class LossMeter:
         ``received`` and ``expected`` come from the other end, and ``excused`` is our own count.
         """
         sent, arrived = expected - self._expected, received - self._received
-        is_out_of_order = sent < 0 or arrived < 0  # this report is older than the start of the sample
-        if is_out_of_order or self._reports_to_skip:
-            if excused != self._excused:  # the other end's counters may not show those probes yet
-                self.skip_outage()
-            elif arrived and self._reports_to_skip:  # only a report with changed counters is a new one
+        newly_excused = excused - self._excused
+        if self._reports_to_skip:
+            if newly_excused:  # wait until the other end's counters include those probes, too
+                self._reports_to_skip = _STALE_REPORTS
+            elif arrived:  # the counters have changed
                 self._reports_to_skip -= 1
+            self._start_sample(received, expected, excused, now)
+            return False
+        if sent < 0 or arrived < 0:  # a reordered report, older than the sample: start again from it
+            if newly_excused:  # its counters may not include those probes
+                self._reports_to_skip = _STALE_REPORTS
             self._start_sample(received, expected, excused, now)
             return False
         seconds = now - self._sample_start
         is_complete = sent >= _SAMPLE or (sent >= _SMALL_SAMPLE and seconds >= _LONG_SAMPLE)
         if not is_complete:
             return False
-        lost = self._count_lost(sent, arrived, excused - self._excused)
+        lost = self._count_lost(sent, arrived, newly_excused)
         self._start_sample(received, expected, excused, now)
         before = self._limit
         self._add_sample(sent, lost, is_slow=sent < _SLOW_RATE * seconds)
         return self._limit != before
 
     def _count_lost(self, sent: int, arrived: int, excused: int) -> int:
-        """How many datagrams of one sample were lost. This also sets ``_credit`` for the next sample."""
+        """How many datagrams of one sample were lost. This also sets ``_credit`` for the next sample.
+
+        The credit is limited to the sample's excused probes, plus ``_MIN_LOST`` for reordering. More would
+        hide real losses. ``excused`` is negative if a probe was excused in an earlier sample, and its reply
+        has come since. For example, in consecutive samples:
+
+            sent  arrived  excused  lost  new credit
+            400   400       5       0     5           the other end's counters lack 5 probes
+            405   400       0       0     0           now they show them, and the credit covers them
+            400   401      -1       0     0           one of the probes has arrived after all
+            400   450       0       0     3           a surplus of 50 exceeds the limit
+        """
         missing = sent - arrived - excused - self._credit
         surplus = max(0, -missing)
-        self._credit = min(surplus, _MIN_LOST + max(0, excused))  # more credit would hide real losses
+        self._credit = min(surplus, _MIN_LOST + max(0, excused))
         return max(0, missing)
 
     def _add_sample(self, sent: int, lost: int, *, is_slow: bool) -> None:
