@@ -10,7 +10,9 @@ from collections.abc import Iterable
 
 from tulle.instant import Instant
 from tulle.names.catalog import when_ready
+from tulle.names.directory import Directory
 from tulle.names.hostname import is_hostname, parents, wire_form
+from tulle.names.visible import VisibleNames
 
 LEARNING = 30.0
 """Seconds after the daemon's start at which learning ends at the latest."""
@@ -23,12 +25,17 @@ SYNC_TIMEOUT = 2.0
 
 
 class Learning:
-    """The deadlines of both phases. ``stored``: the names that other hosts had before this daemon started."""
+    """Keeps the deadlines of both phases, and tells the resolver which queries wait.
+
+    ``stored``: the names that other hosts had before this daemon started. In the methods, ``name`` is in wire
+    form and ends with the domain. ``visible`` has the names that the client may see; with None, it sees all.
+    """
 
     def __init__(self, stored: Iterable[str], domain: str, now: Instant) -> None:
         self.expected = {wire_form(when_ready(name)) for name in stored if is_hostname(name)}
         """The stored names, in wire form and without the prefix ``_unhealthy``."""
-        self._parents = {parent for name in self.expected for parent in parents(name, wire_form(domain))}
+        self._domain = wire_form(domain)
+        self._parents = {parent for name in self.expected for parent in parents(name, self._domain)}
         self.is_syncing = True
         """Whether the first phase still lasts."""
         self._until, self._syncing_until = now.mono + LEARNING, math.inf
@@ -47,10 +54,6 @@ class Learning:
         self._until = min(self._until, now.mono + REST)
         self.extend_sync(now)
 
-    def may_arrive(self, name: bytes) -> bool:
-        """Whether to wait for this name, in wire form, or for a name below it."""
-        return self.is_syncing or name in self.expected or name in self._parents
-
     def tick(self, now: Instant) -> bool:
         """Returns whether learning is over."""
         if self._syncing_until <= now.mono:
@@ -59,3 +62,34 @@ class Learning:
 
     def next_deadline(self) -> float:
         return min(self._until, self._syncing_until)
+
+    def may_be_container(self, name: bytes, visible: VisibleNames | None) -> bool:
+        """Whether a name with dots is expected, or has the form of a container's name."""
+        return name in self.expected or (visible is not None and visible.looks_like_container(name))
+
+    def delays_forwarding(self, name: bytes, visible: VisibleNames) -> bool:
+        """Whether an expected container would have this name, which has no address yet. Another server would
+        deny the name, or answer with an unrelated address.
+        """
+        return visible.lacks_expected(name, self.expected)
+
+    def delays_answer(self, name: bytes, visible: VisibleNames) -> bool:
+        """Whether the name has an address, but a container that may still arrive would take precedence."""
+        return visible.is_second_choice(name, self.expected, self.is_syncing)
+
+    def delays_nxdomain(
+        self, name: bytes, visible: VisibleNames | None, known: Directory | VisibleNames
+    ) -> bool:
+        """Whether an unknown name that was queried with the domain may still arrive.
+
+        Any name may, except one like ``example.org.DOMAIN``: an external name with our domain from the
+        client's search list. That is assumed after syncing, if no ``known`` or expected name is under
+        ``org.DOMAIN``.
+        """
+        endings = parents(name, self._domain)
+        if not endings or self.may_be_container(name, visible):
+            return True
+        if visible is not None and self.delays_forwarding(name, visible):
+            return True
+        top = endings[-1]  # org.DOMAIN
+        return self.is_syncing or top in self.expected or top in self._parents or known.is_parent(top)
