@@ -5,23 +5,25 @@ answer is forwarded from inside the container to its original server. The terms:
 
 - An *external* name is one that tulle certainly has no answer for, such as ``example.org``.
 - A *foreign* query was not meant for one of the container's resolvers, as with `dig @SERVER`. It is only
-  relayed. The redirect rules in the container mark possible cases by a source port in ``UNVERIFIED_PORTS``.
+  relayed. The redirect rules give a query a source port in ``UNVERIFIED_PORTS`` unless they have verified
+  that it is for a resolver, so only queries from those ports can be foreign.
 - The *original server* is the server that the container asked, such as Docker's resolver. The container's
   conntrack entry (``flow``) tells its address.
 - The *host's servers* (``upstream``) are the servers in the host's resolv.conf.
 - A *relative* name, such as ``web.1``, may be either tulle's or another server's. ``ours`` is tulle's answer.
 - A ``client`` is the query's source address and port. ``kind`` tells UDP from TCP.
 
-A UDP query that has no immediate answer takes these steps; TCP takes the same from step 2 on:
+A query that has no immediate answer takes these steps:
 
-1. ``_forward`` hands external names for Docker's resolver to ``DockerRelay``, and queues all other queries.
-2. ``_forward_over_udp`` relays a foreign query. Otherwise it waits until this host can tell whether the name
-   is tulle's, and answers if so.
-3. ``_ask_others_first`` asks the other server, and for a relative name chooses between both answers.
-4. ``_ask_original`` asks the original server. It asks the host's servers instead if the original server does
-   not exist, or is only Podman's public default. For a container with an internet gateway, the gateway
-   (``upstream.gateway``) answers what the host's servers would, even if the query was for Docker's resolver.
-   A container that is only on internal networks may get SERVFAIL.
+1. Only over UDP, ``_forward`` hands external names for Docker's resolver to ``DockerRelay``, and queues all
+   other queries.
+2. ``_forward_over_udp`` or ``_forward_over_tcp`` relays a foreign query. Otherwise it waits until this host
+   can tell whether the name is tulle's, and answers if so.
+3. ``_ask_over_udp`` or ``_ask_over_tcp`` asks the original server, unless ``_substitute_reply`` has a reply.
+   The host's servers may replace an original server that does not exist (``_replace_server``).
+4. For a relative name, ``_better_reply`` chooses between that reply and ours.
+
+TCP has its own methods because a reply can have many messages, and a failure closes the client's connection.
 """
 
 import asyncio
@@ -156,17 +158,19 @@ class RedirectedQueries:
 
     def _has_asked_docker(self, endpoint: Endpoint, client: Address) -> bool:
         """Whether a query was certainly for Docker's resolver, whose reply needs no change."""
-        if (
-            self._swarm  # the reply for a Swarm service has to be changed
-            or not endpoint.engine.moves_interface  # not on a Docker network
-            or client[1] in UNVERIFIED_PORTS  # perhaps a foreign query
-        ):
+        if self._swarm:  # the reply for a Swarm service has to be changed
+            return False
+        is_on_docker_network = endpoint.engine.moves_interface
+        may_be_foreign = client[1] in UNVERIFIED_PORTS
+        if not is_on_docker_network or may_be_foreign:
             return False
         # Docker's resolver has only an IPv4 address. Every container has the resolvers in ``ALWAYS``, so
         # equality means that it has none of its own.
         return self._resolver.version == 4 and self._scope.resolvers_of(endpoint.container) == ALWAYS
 
     def _enqueue(self, query: bytes, send: Send, client: Address) -> bytes | None:
+        # Queries that may have to wait for other hosts' names get a separate queue, ``held``. If that queue
+        # is full, it drops a query instead of answering with an error, because the name may exist.
         may_wait = self._answers.may_wait(query, address_of(client).packed)
         queue = self._upstream.held if may_wait else self._upstream.queue
         return queue.add(client[0], query, send, lambda: self._forward_over_udp(query, send, client))
@@ -182,9 +186,9 @@ class RedirectedQueries:
             self._answered(client, query)
         try:
             if reply is Verdict.FORWARD_PLAIN:  # ``nearest.NAME``, where NAME is on one of Docker's bridges
-                reply = await _ask_without_nearest(query, partial(self._ask_original, client=client))
+                reply = await _ask_without_nearest(query, partial(self._ask_over_udp, client=client))
             elif not isinstance(reply, bytes):
-                reply = await self._ask_others_first(query, client)
+                reply = await self._choose_udp_reply(query, client)
         except TimeoutError:  # the client gets no reply, as if it had asked that server itself
             return
         send(reply)
@@ -215,19 +219,19 @@ class RedirectedQueries:
         except (OSError, UserError) as problem:
             log.debug("a query of %s got no reply: %r", client[0], problem)
 
-    async def _ask_others_first(self, query: bytes, client: Address) -> bytes:
+    async def _choose_udp_reply(self, query: bytes, client: Address) -> bytes:
         """The reply of another server, or ours if that is better. Raises TimeoutError."""
         source = address_of(client).packed
         if self._answers.is_external(query, source):
-            return await self._ask_others(query, client)
-        ask = partial(self._ask_original, client=client)
+            return await self._ask_resolving_swarm(query, client)
+        ask = partial(self._ask_over_udp, client=client)
         # The name may be tulle's with one of the container's search domains appended.
         if searched := await self._search.answer(self._answers, query, client, tcp=False, ask=ask):
             return searched
         ours = self._answers.answer_relative(query, source, tcp=False)  # None unless the name is relative
         try:
             async with asyncio.timeout(TIMEOUT_IF_KNOWN if ours else None):
-                reply = self._better_reply(await self._ask_others(query, client), ours)
+                reply = self._better_reply(await self._ask_resolving_swarm(query, client), ours)
         except TimeoutError:
             if ours is None:
                 raise
@@ -246,22 +250,18 @@ class RedirectedQueries:
                 reply = self._answers.answer_relative(query, source, tcp) or reply
         return reply
 
-    async def _ask_others(self, query: bytes, client: Address) -> bytes:
-        """Like ``_ask_original``, but a Swarm service resolves to its replicas, not its virtual address."""
-        reply = await self._ask_original(query, client)
+    async def _ask_resolving_swarm(self, query: bytes, client: Address) -> bytes:
+        """Like ``_ask_over_udp``, but a Swarm service resolves to its replicas, not its virtual address."""
+        reply = await self._ask_over_udp(query, client)
         tasks = service_names.tasks_query(query, reply) if self._swarm else None
         if tasks is None:
             return reply
-        return service_names.with_replicas(query, await self._ask_original(tasks, client)) or reply
+        return service_names.with_replicas(query, await self._ask_over_udp(tasks, client)) or reply
 
-    async def _ask_original(self, query: bytes, client: Address) -> bytes:
-        """The reply of the original server, or of the servers that replace it. Raises TimeoutError."""
-        if await self._must_stay_inside(query, client, socket.SOCK_DGRAM):
-            return bare_error(query, dns.rcode.SERVFAIL)
-        if await self._is_podman_default(client, socket.SOCK_DGRAM):
-            return await self._ask_host_servers(query, client, tcp=False)
-        if relayed := await self._ask_gateway(query, client, socket.SOCK_DGRAM):
-            return relayed
+    async def _ask_over_udp(self, query: bytes, client: Address) -> bytes:
+        """The reply of the original server, or its substitute. Raises TimeoutError."""
+        if substitute := await self._substitute_reply(query, client, socket.SOCK_DGRAM):
+            return substitute
         try:
             server = await self._connect(client, socket.SOCK_DGRAM)
             if server is None:
@@ -279,7 +279,7 @@ class RedirectedQueries:
     async def _forward_over_tcp(self, query: bytes, client: Address) -> AsyncIterator[bytes]:
         """The messages of the answer: one, or many for a zone transfer."""
         if await self._is_foreign(query, client, socket.SOCK_STREAM):
-            async for message in self._ask_others_over_tcp(query, client, is_foreign=True):
+            async for message in self._ask_over_tcp(query, client, is_foreign=True):
                 yield message
             return
         known = await when_known(self._answers.answer_tcp, query, client)
@@ -295,7 +295,7 @@ class RedirectedQueries:
         source = address_of(client).packed
         ours = self._answers.answer_relative(query, source, tcp=True)
         if ours is None:
-            async for message in self._ask_others_over_tcp(query, client):
+            async for message in self._ask_over_tcp(query, client):
                 yield await self._hold_nxdomain(message, query, source, tcp=True)
             return
         try:
@@ -306,24 +306,18 @@ class RedirectedQueries:
         yield reply
 
     async def _first_reply_over_tcp(self, query: bytes, client: Address) -> bytes:
-        async with aclosing(self._ask_others_over_tcp(query, client)) as replies:
+        async with aclosing(self._ask_over_tcp(query, client)) as replies:
             return await anext(replies)
 
-    async def _ask_others_over_tcp(
+    async def _ask_over_tcp(
         self, query: bytes, client: Address, is_foreign: bool = False
     ) -> AsyncGenerator[bytes]:
-        """``_ask_others`` and ``_ask_original`` for TCP. Raises OSError and EOFError.
+        """The reply of the original server, or its substitute. Raises OSError and EOFError.
 
         If the query ``is_foreign``, no other server replaces the original server.
         """
-        if await self._must_stay_inside(query, client, socket.SOCK_STREAM):
-            yield bare_error(query, dns.rcode.SERVFAIL)
-            return
-        if not is_foreign and await self._is_podman_default(client, socket.SOCK_STREAM):
-            yield await self._ask_host_servers(query, client, tcp=True)
-            return
-        if not is_foreign and (relayed := await self._ask_gateway(query, client, socket.SOCK_STREAM)):
-            yield relayed
+        if substitute := await self._substitute_reply(query, client, socket.SOCK_STREAM, is_foreign):
+            yield substitute
             return
         try:
             server = await self._connect(client, socket.SOCK_STREAM)
@@ -341,6 +335,7 @@ class RedirectedQueries:
         try:
             writer.write(framed(query))
             reply = answer_to(query, await receive(reader))
+            # As in ``_ask_resolving_swarm``, but over the same connection.
             if self._swarm and not is_foreign and (tasks := service_names.tasks_query(query, reply)):
                 writer.write(framed(tasks))
                 reply = service_names.with_replicas(query, await receive(reader)) or reply
@@ -350,14 +345,24 @@ class RedirectedQueries:
         finally:
             writer.close()
 
-    async def _ask_gateway(self, query: bytes, client: Address, kind: socket.SocketKind) -> bytes | None:
-        """The reply of the container's internet gateway; None if the original server is to be asked."""
+    async def _substitute_reply(
+        self, query: bytes, client: Address, kind: socket.SocketKind, is_foreign: bool = False
+    ) -> bytes | None:
+        """The reply to a query that must not go to the original server; None if it should go there."""
+        is_tcp = kind is socket.SOCK_STREAM
+        if await self._must_stay_inside(query, client, kind):
+            return bare_error(query, dns.rcode.SERVFAIL)
+        if is_foreign:
+            return None
+        if await self._is_podman_default(client, kind):
+            return await self._ask_host_servers(query, client, is_tcp)
+        # A container's internet gateway answers what the host's servers would, even behind Docker's resolver.
         endpoint = self._locate(address_of(client))
         if endpoint is None or (gateway := self._upstream.gateway_for(endpoint)) is None:
             return None
         flow = await self._originals.flow(endpoint.container, client, kind)
         server = flow.server if flow is not None else None  # None: the host's servers
-        return await gateway.forward(endpoint, server, query, kind is socket.SOCK_STREAM)
+        return await gateway.forward(endpoint, server, query, is_tcp)
 
     async def _must_stay_inside(self, query: bytes, client: Address, kind: socket.SocketKind) -> bool:
         """Whether no server may get this query, because the container is only on internal networks.
@@ -388,7 +393,10 @@ class RedirectedQueries:
         answers, through aardvark-dns. tulle gives it the same answers.
         """
         endpoint = self._locate(address_of(client))
-        if endpoint is None or not endpoint.engine.routed:  # not connected by Podman or a CNI runtime
+        if endpoint is None:
+            return False
+        is_podman_or_cni = endpoint.engine.routed
+        if not is_podman_or_cni:
             return False
         listed = self._scope.resolvers_of(endpoint.container) - ALWAYS
         if not are_podman_defaults(listed):
@@ -424,12 +432,10 @@ class RedirectedQueries:
         network, where Docker's resolver decides what a container may ask.
         """
         endpoint = self._locate(address_of(client))
-        if (
-            endpoint is not None
-            and not endpoint.engine.moves_interface  # not on a Docker network
-            and await self._originals.may_ask_host(endpoint, self._locate)
-        ):
-            return await self._ask_host_servers(query, client, tcp)
+        if endpoint is not None:
+            is_on_docker_network = endpoint.engine.moves_interface
+            if not is_on_docker_network and await self._originals.may_ask_host(endpoint, self._locate):
+                return await self._ask_host_servers(query, client, tcp)
         return bare_error(query, dns.rcode.SERVFAIL)
 
     async def _ask_host_servers(self, query: bytes, client: Address, tcp: bool) -> bytes:
