@@ -230,9 +230,8 @@ class Forwarding:
     def without_daemon(self) -> tuple[Outage, ...]:
         return tuple(self.outages.known.values())
 
-    def watched(self) -> dict[ShortId, bool]:
-        """The hosts that must get echoes, by short id. The value is True if the echoes must go over
-        relays."""
+    def echoes_via_relay(self) -> dict[ShortId, bool]:
+        """For each host without a daemon: whether its echoes must go over relays."""
         return {host.short_id: host.direct is None for host in self.without_daemon()}
 
     def _record_outages(self, view: MeshView, reachable: frozenset[PeerName], now: float) -> None:

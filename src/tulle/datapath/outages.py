@@ -32,7 +32,7 @@ class Outage(msgspec.Struct):
     name: PeerName | None
     """None if the host is only known from an earlier daemon's tables."""
     heard: float
-    """When its kernel last answered an echo if ``answers`` is set, and otherwise when the wait began."""
+    """When its kernel last answered an echo if ``has_replied`` is set, and otherwise when the wait began."""
     neighbours: frozenset[PeerName] = frozenset()
     direct: Hop | None = None
     """The tunnel straight to that host, if we were its neighbour."""
@@ -42,8 +42,8 @@ class Outage(msgspec.Struct):
     """Our position in that host's broadcast tree."""
     fed: frozenset[ShortId] = frozenset()
     """For an unnamed host: the sources whose broadcasts the earlier daemon's tables copied to it."""
-    answers: bool = False
-    """Whether its kernel has answered an echo."""
+    has_replied: bool = False
+    """Whether its kernel has replied to any echo since the wait began. It may have stopped by now."""
     reported: bool = False
     """Whether we have told the other hosts that its kernel answers."""
     address: Address | None = None
@@ -125,7 +125,7 @@ class Outages:
         host = self.known.get(short_id)
         if host is None:
             return None
-        host.heard, host.answers = now, True
+        host.heard, host.has_replied = now, True
         if host.direct is None or expects(host.direct.remote_ip):  # only neighbours can be unexpected
             host.unexpected = math.inf
         else:
@@ -136,7 +136,7 @@ class Outages:
         """The direct hops whose kernels have just replied. ``answered`` is called only about once in each
         ``REPORT_INTERVAL``, so a reply counts for two intervals."""
         recent = (host for host in self.known.values() if now < host.heard + 2 * REPORT_INTERVAL)
-        return {host.direct for host in recent if host.direct and host.answers}
+        return {host.direct for host in recent if host.direct and host.has_replied}
 
     def forget(self, name: PeerName, ip: str | None) -> bool:
         """A user has removed this host. Returns whether it had an outage.
@@ -161,9 +161,9 @@ class Outages:
             # There are two signs of a stall. A running daemon would have removed the host on time.
             has_missed_deadline = overdue >= _STALL
             # And if a host is overdue without having missed an echo, this daemon has sent none.
-            was_sent_no_echoes = overdue >= 0 and host.answers and short_id not in silent
+            was_sent_no_echoes = overdue >= 0 and host.has_replied and short_id not in silent
             if has_missed_deadline or was_sent_no_echoes:
-                host.heard, host.answers = now - RESTART, False  # it has SILENCE - RESTART to reply
+                host.heard, host.has_replied = now - RESTART, False  # it has SILENCE - RESTART to reply
 
     def expire(self, now: float) -> bool:
         """Forget the expired hosts. Returns whether there were any."""

@@ -217,7 +217,7 @@ class NodeDatapath:
                 case Answered(short_id):  # a watched host's kernel replies to echoes
                     self.routing.outages.answered(short_id, self._may_reconnect, now)
                 case Unanswered(short_id):
-                    self.routing.watch.unanswered(short_id)
+                    self.routing.watch.echoes_timed_out(short_id)
                     has_unanswered = True
                 case TransportChanged():
                     self._transport_changed(event, now)

@@ -8,6 +8,8 @@ when it stops replying to them.
 A host with a *stale route* is watched too. Such a route exists only because a hung daemon has not reported
 the loss of its links (``stale_routes``).
 
+Echoes are addressed by short ID, whereas states are kept by peer ID (``PeerName``).
+
 Of the mesh's routes, ``unicast`` has the hosts that frames reach (*routed*), and ``unicast_all`` the hosts
 that gossip reaches (*connected*).
 """
@@ -30,8 +32,8 @@ from tulle.node.transports import Transports
 
 class FailureWatch:
     """``Routing`` calls ``tables_computed`` after each computation of the forwarding tables, which chooses
-    the hosts to watch. The echoes' results arrive through ``answered`` and ``unanswered``. The resulting
-    states are in ``hosts``.
+    the hosts to watch. The echoes' results arrive through ``echo_replied`` and ``echoes_timed_out``. The
+    resulting states are in ``hosts``.
     """
 
     def __init__(
@@ -52,12 +54,12 @@ class FailureWatch:
         """The hosts with a route at the last ``tables_computed``."""
         self.hosts = HostStates(parts.mesh.label, names.directory.failed)
         self._stale_routes = StaleRoutes(parts.mesh, parts.versions)
-        self._unanswered: set[ShortId] = set()  # the watched hosts that reply to no echoes
+        self._silent_ids: set[ShortId] = set()  # the watched hosts whose latest echoes have timed out
         self._saved_peers = _previous_neighbours_by_address(parts)
 
     def allow_for_stall(self, now: Instant) -> None:
         """If this daemon itself was suspended, give the watched hosts more time before they expire."""
-        self._forwarding.outages.allow_for_stall(self._unanswered, now.mono)
+        self._forwarding.outages.allow_for_stall(self._silent_ids, now.mono)
 
     def tick(self, now: Instant) -> bool:
         """Do what is due. Returns whether the forwarding tables must be computed again."""
@@ -68,28 +70,28 @@ class FailureWatch:
     def next_deadline(self) -> float:
         return self._stale_routes.next_deadline()
 
-    def unanswered(self, short_id: ShortId) -> None:
+    def echoes_timed_out(self, short_id: ShortId) -> None:
         """The kernel of a host without a route has stopped replying. ``update_states`` must follow."""
-        self._unanswered.add(short_id)
+        self._silent_ids.add(short_id)
 
-    def answered(self, short_id: ShortId) -> None:
+    def echo_replied(self, short_id: ShortId) -> None:
         """The kernel of a watched host has replied to an echo."""
-        self._unanswered.discard(short_id)
+        self._silent_ids.discard(short_id)
         self.update_states()
 
     def forwards_to(self, short_id: ShortId) -> bool:
         """Whether the tables have a route to this host, and it has not failed. Its peer ID may be unknown."""
-        return short_id in self._forwarding.tables.routes and short_id not in self._unanswered
+        return short_id in self._forwarding.tables.routes and short_id not in self._silent_ids
 
     def tables_computed(self, now: Instant) -> None:
         """Choose the hosts that get echoes, now that there are new forwarding tables."""
         self.routed = frozenset(self._mesh.routes.unicast)
         self._stale_routes.update(now)
-        # Maps each watched host to whether its echoes must go over relays, as they do on a stale route.
-        watched = dict.fromkeys(self._stale_routes.to_probe, True) | self._forwarding.watched()
+        # For each watched host: whether its echoes must go over relays. On a stale route, they always do.
+        via_relay = dict.fromkeys(self._stale_routes.to_probe, True) | self._forwarding.echoes_via_relay()
         has_routes = bool(self.routed or self._direct_paths.hops())
-        self._vxlan.watch(watched, now, self._suspects(), has_routes=has_routes)
-        self._unanswered &= watched.keys()
+        self._vxlan.watch(via_relay, now, self._suspects(), has_routes=has_routes)
+        self._silent_ids &= via_relay.keys()
         self.update_states()
 
     def _suspects(self) -> set[ShortId]:
@@ -104,39 +106,42 @@ class FailureWatch:
             # have dropped us. The missed probes then prove nothing, so allow the full number of echoes.
             return set()
         connected = self._mesh.routes.unicast_all
-        return {host.short_id for host in self._forwarding.without_daemon() if host.name in connected}
+        outages = self._forwarding.outages.known
+        return {short_id for short_id, outage in outages.items() if outage.name in connected}
 
     def update_states(self) -> None:
         """Pass the current ``Evidence`` to ``hosts``. This reads the state of all hosts."""
-        mesh, probed = self._mesh, self._watched()
+        mesh, outages, watched = self._mesh, self._forwarding.outages.known, self._watched_short_ids()
         # A host that has just lost its route counts as routed until ``tables_computed`` starts its echoes.
         routed = self.routed.union(mesh.routes.unicast)
         # A placeholder is a peer that others list as a neighbour, but that has not described itself.
         described = mesh.peers().keys() - mesh.placeholders
-        answered = {host.short_id for host in self._forwarding.without_daemon() if host.answers}
-        no_echo_replies = {host for host, short_ids in probed.items() if short_ids <= self._unanswered}
+        once_replied_ids = {short_id for short_id, outage in outages.items() if outage.has_replied}
+        # A host can be in both of the next sets. ``Evidence.silent`` then takes precedence.
+        once_replied = {host for host, short_ids in watched.items() if short_ids & once_replied_ids}
+        silent_now = {host for host, short_ids in watched.items() if short_ids <= self._silent_ids}
         evidence = Evidence(
-            known={*described, *probed, *routed} - {mesh.self_name},
+            known={*described, *watched, *routed} - {mesh.self_name},
             removed=self.former_members,
             connected=set(mesh.routes.unicast_all),
             routed=routed,
-            probed=set(probed),
-            answered={host for host, short_ids in probed.items() if short_ids & answered},
-            silent=no_echo_replies - self._alive_without_echoes(routed),
+            probed=set(watched),
+            answered=once_replied,
+            silent=silent_now - self._alive_without_echoes(routed),
             hung=mesh.connector.table.hung_daemons(),
         )
         self._events += self.hosts.update(evidence)
         self._hide_names_of_failed_hosts()
 
-    def _watched(self) -> dict[PeerName, set[ShortId]]:
-        """The hosts that get echoes, each with the short IDs to which these are sent."""
-        mesh, outages = self._mesh, self._forwarding.without_daemon()
-        names = {host.short_id: self.name_of(host) or mesh.short_ids.get(host.short_id) for host in outages}
-        probed: dict[PeerName, set[ShortId]] = {}
+    def _watched_short_ids(self) -> dict[PeerName, set[ShortId]]:
+        """The short IDs to which echoes are sent, by peer ID. Hosts with an unknown peer ID are left out."""
+        mesh, outages = self._mesh, self._forwarding.outages.known.values()
+        names = {each.short_id: self.name_of(each) or mesh.short_ids.get(each.short_id) for each in outages}
+        watched: dict[PeerName, set[ShortId]] = {}
         for short_id, name in (names | self._stale_routes.to_probe).items():
             if name and name != mesh.self_name:
-                probed.setdefault(name, set()).add(short_id)
-        return probed
+                watched.setdefault(name, set()).add(short_id)
+        return watched
 
     def _alive_without_echoes(self, routed: frozenset[PeerName]) -> frozenset[PeerName]:
         """The hosts that have not failed even if they reply to no echoes.
@@ -164,8 +169,8 @@ class FailureWatch:
         ``RESTART`` seconds. ``now`` is monotonic.
         """
         known = self._forwarding.outages.known.values()
-        names = (self.name_of(host) for host in known if host.answers and now < host.heard + RESTART)
-        return frozenset(name for name in names if name is not None)
+        recent = (outage for outage in known if outage.has_replied and now < outage.heard + RESTART)
+        return frozenset(name for name in map(self.name_of, recent) if name is not None)
 
     def name_of(self, host: Outage) -> PeerName | None:
         """The peer ID of a host without a daemon; None if it is unknown.

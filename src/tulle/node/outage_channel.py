@@ -82,7 +82,7 @@ class OutageChannel:
         outage.
         """
         known = self._outages.known.values()
-        return [self._encode(host for host in known if host.answers and now.mono < host.heard + RESTART)]
+        return [self._encode(host for host in known if host.has_replied and now.mono < host.heard + RESTART)]
 
     def encode_some(self, dialect: str, keys: Keys, now: Instant) -> list[bytes]:
         return [self._encode(host for host in self._outages.known.values() if host.name in keys)]

@@ -63,7 +63,7 @@ class OutageTracker:
         soon despite the replies.
         """
         host = self._forwarding.outages.answered(short_id, now.mono, expects)
-        self._watch.answered(short_id)
+        self._watch.echo_replied(short_id)
         if host is None:
             return
         self.channel.answered(host)

@@ -197,7 +197,7 @@ def test_a_vanished_peer_is_forgotten_after_a_minute_without_an_answer() -> None
     network.kill(4)
     forwarding = network.nodes[1].forwarding
     assert [peer.name for peer in forwarding.without_daemon()] == [4]
-    assert forwarding.watched() == {ShortId(4): False}
+    assert forwarding.echoes_via_relay() == {ShortId(4): False}
     forwarding.outages.answered(ShortId(4), 50)
     assert forwarding.next_deadline() == 50 + SILENCE
     assert not forwarding.expire(Instant(50 + SILENCE - 1, 0))
@@ -255,8 +255,8 @@ def test_a_vanished_peer_is_forgotten_if_another_peer_has_its_short_id() -> None
 def test_a_vanished_peer_without_a_connection_gets_echoes_over_relays() -> None:
     network = Network([(1, 2), (2, 3)])
     network.kill(3)
-    assert network.nodes[1].forwarding.watched() == {ShortId(3): True}
-    assert network.nodes[2].forwarding.watched() == {ShortId(3): False}
+    assert network.nodes[1].forwarding.echoes_via_relay() == {ShortId(3): True}
+    assert network.nodes[2].forwarding.echoes_via_relay() == {ShortId(3): False}
 
 
 def test_a_link_lost_shortly_before_its_peer_still_counts() -> None:
@@ -267,7 +267,7 @@ def test_a_link_lost_shortly_before_its_peer_still_counts() -> None:
     forwarding = network.nodes[1].forwarding
     forwarding.update(replace(picture, direct=without, hops=without), network.now)
     network.kill(4)
-    assert forwarding.watched() == {ShortId(4): False}
+    assert forwarding.echoes_via_relay() == {ShortId(4): False}
     assert dict(network.broadcast(1)) == {2: 1, 3: 1, 4: 1}
 
 
