@@ -20,9 +20,10 @@ in ``_known``, and a change counter in ``generation``.
 """
 
 import math
-from collections.abc import Mapping
+from collections.abc import Set
 from functools import partial
 from random import Random
+from typing import NamedTuple
 
 from tulle import hkdf
 from tulle.datapath.sleeve.key_ring import EncryptEndToEnd, KeyPair
@@ -48,72 +49,105 @@ KEY_DELAY = 5.0
 _PURPOSE = b"tulle end to end 2"
 
 
+class OwnKeys:
+    """This host's private keys, and the deadlines of their renewal. A deadline is infinite while not set."""
+
+    def __init__(self, rng: Random) -> None:
+        self._rng = rng
+        seed = rng.randbytes(KEY_SIZE)
+        self.current, self.next = hkdf.expand(seed, b"first"), hkdf.expand(seed, b"second")
+        self.previous = b""  # empty except in the ``OVERLAP`` after a renewal
+        self.renewals = 0
+        self.renew_at = math.inf  # set outside the overlap
+        self.drop_previous_at = math.inf  # set during the overlap
+
+    def schedule_renewal(self, since: float) -> None:
+        random_number = int.from_bytes(public_key(self.current), "little")  # hosts renew at different times
+        self.renew_at = renewal_time(since, random_number)
+
+    def renew(self, now: float) -> None:
+        self.previous, self.current, self.next = self.current, self.next, self._rng.randbytes(KEY_SIZE)
+        self.renewals += 1
+        self.renew_at, self.drop_previous_at = math.inf, now + OVERLAP
+
+    def drop_previous(self, now: float) -> None:
+        self.previous, self.drop_previous_at = b"", math.inf
+        self.schedule_renewal(since=now - OVERLAP)  # counted from the last renewal
+
+
+class _PeerKeys(NamedTuple):
+    """One peer's public keys. The sleeve accepts all three, as frames and gossip may overtake each other."""
+
+    current: bytes
+    next: bytes | None
+    previous: bytes | None
+
+    def previous_after(self, published: bytes) -> bytes | None:
+        """The peer's previous key, now that it publishes this key as its current key."""
+        if published == self.next:  # it has renewed
+            return self.current
+        return self.previous if published == self.current else None
+
+
+class _KeylessPeers:
+    """Finds the keyless ``peers``: the non-members that have announced no key within ``KEY_DELAY``."""
+
+    def __init__(self) -> None:
+        self.peers: frozenset[PeerName] = frozenset()
+        self.deadlines: dict[PeerName, float] = {}  # of the new peers whose keys may still be in flight
+        self._had_key: set[PeerName] = set()  # the peers with an unsigned key at any time
+
+    def update(self, non_members: set[PeerName], with_key: Set[PeerName], now: float) -> None:
+        if len(self._had_key) > MAX_PEERS:  # limit the set, because ephemeral hosts keep coming and going
+            self._had_key &= non_members
+        self._had_key |= non_members & with_key
+        candidates = non_members - self._had_key
+        deadlines = {peer: self.deadlines.get(peer, now + KEY_DELAY) for peer in candidates - self.peers}
+        self.deadlines = {peer: deadline for peer, deadline in deadlines.items() if now < deadline}
+        self.peers = frozenset(candidates - self.deadlines.keys())
+
+
 class PublicKeys(PeerValues):
-    """The gossip channel "tulle-keys". It also renews this host's key pair, and ``collect`` returns all keys
-    for the sleeve.
-    """
+    """The gossip channel "tulle-keys". ``collect`` returns all keys for the sleeve."""
 
     name = "tulle-keys"
     what = "public keys"
 
     def __init__(self, me: PeerName, uid: int, mtu: int, rng: Random, members: MembersChannel) -> None:
-        self._rng = rng
-        # This host's previous, current and next private key
-        seed = rng.randbytes(KEY_SIZE)
-        self._private, self._next_private = hkdf.expand(seed, b"first"), hkdf.expand(seed, b"second")
-        self._previous_private = b""  # empty except in the ``OVERLAP`` after a renewal
-        self._renewals = 0
-        self._step_at = math.inf
-        """When to drop the previous key pair if there is one, and otherwise when to renew the current pair.
-        """
-        super().__init__(me, uid, public_key(self._private))
+        self._private = OwnKeys(rng)
+        super().__init__(me, uid, public_key(self._private.current))
         self._mtu = mtu
         self._members = members
         self._last_inputs: tuple[int, object, object] = (-1, None, None)
         """The channel's change counter, the members' view, and ``relay_only`` at the last ``collect``."""
         self._last_command: EncryptEndToEnd | None = None  # so that ``collect`` returns only changes
-
-        # The public keys of the peers
-        self._keys: Mapping[PeerName, bytes] = {}  # the current key of each peer
-        self._next_keys: Mapping[PeerName, bytes] = {}  # the key of each peer after its next renewal
-        self._previous_keys: dict[PeerName, bytes] = {}
-        """The key of each peer before its last renewal. Frames with that key may arrive after the renewal's
-        gossip.
-        """
-
-        # A non-member that has never had a key is *awaited* for ``KEY_DELAY``, and is then keyless.
-        self._had_key: set[PeerName] = set()  # the peers with an unsigned key at any time
-        self._awaited_until: dict[PeerName, float] = {}
-        self._keyless: frozenset[PeerName] = frozenset()
+        self._peer_keys: dict[PeerName, _PeerKeys] = {}
+        self._keyless = _KeylessPeers()
         self._publish()
 
     def tick(self, now: Instant) -> None:
         """When it is due, renew the key pair; ``OVERLAP`` seconds later, drop the previous one."""
         super().tick(now)
-        if self._step_at == math.inf:  # the first tick
-            self._schedule_renewal(now.mono)
-        if now.mono < self._step_at:
-            return
-        if not self._previous_private:
+        private = self._private
+        if private.renew_at == private.drop_previous_at == math.inf:  # nothing is set before the first tick
+            private.schedule_renewal(since=now.mono)
+        if private.renew_at <= now.mono:
             self.renew(now)
-        elif self._members.published(self._me, SIGNED) == public_key(self._private):
-            self._previous_private = b""  # the overlap is over
-            self.generation += 1
-            self._schedule_renewal(now.mono - OVERLAP)  # counted from the last renewal
-        else:  # the new key is not published yet: an ephemeral host needs a permanent host for that
-            self._step_at = now.mono + OVERLAP
+        elif private.drop_previous_at <= now.mono:
+            if self._members.published(self._me, SIGNED) == public_key(private.current):
+                private.drop_previous(now.mono)
+                self.generation += 1
+            else:  # the new key is not published yet: an ephemeral host needs a permanent host for that
+                private.drop_previous_at = now.mono + OVERLAP
 
     def renew(self, now: Instant) -> bool:
         """Change to the next key pair. Returns False if the last renewal is too recent."""
-        if self._previous_private:
+        if self._private.previous:
             return False
-        self._previous_private, self._private = self._private, self._next_private
-        self._next_private = self._rng.randbytes(KEY_SIZE)
-        self._renewals += 1
+        self._private.renew(now.mono)
         self.generation += 1
-        self._step_at = now.mono + OVERLAP
         assert self._own is not None  # this host's record in the channel
-        self._own = self._own._replace(value=public_key(self._private))
+        self._own = self._own._replace(value=public_key(self._private.current))
         self._announce(now)
         self._publish()
         return True
@@ -130,21 +164,24 @@ class PublicKeys(PeerValues):
             return []
         self._last_inputs = self.generation, view, relay_only
         others = self._known.keys() - {self._me}  # the topology's peers
-        self._read_keys(others)
-        self._find_keyless(others.difference(view.keys, view.ephemeral), now.mono)
-        other_keys = {  # besides a peer's current key, the sleeve accepts its next and its previous one
-            peer: (key, self._previous_keys[peer]) if peer in self._previous_keys else (key,)
-            for peer, key in self._next_keys.items()
+        self._peer_keys = self._read_keys(others)
+        non_members = others.difference(view.keys, view.ephemeral)
+        self._keyless.update(non_members, self._records.keys(), now.mono)
+        other_keys = {
+            peer: (keys.next, keys.previous) if keys.previous else (keys.next,)
+            for peer, keys in self._peer_keys.items()
+            if keys.next
         }
-        own = [KeyPair(self._renewals, partial(self._shared_secret, self._private))]
-        if self._previous_private:
-            own.append(KeyPair(self._renewals - 1, partial(self._shared_secret, self._previous_private)))
+        private = self._private
+        own = [KeyPair(private.renewals, partial(self._shared_secret, private.current))]
+        if private.previous:
+            own.append(KeyPair(private.renewals - 1, partial(self._shared_secret, private.previous)))
         command = EncryptEndToEnd(
             me=self._me,
             mtu=self._mtu,
-            keys=self._keys,
+            keys={peer: keys.current for peer, keys in self._peer_keys.items()},
             own=tuple(own),
-            keyless=self._keyless,
+            keyless=self._keyless.peers,
             other_keys=other_keys,
             relay_only=relay_only,
         )
@@ -152,42 +189,26 @@ class PublicKeys(PeerValues):
         return [] if command == before else [command]
 
     def next_deadline(self) -> float:
-        return min(super().next_deadline(), self._step_at, *self._awaited_until.values())
-
-    def _schedule_renewal(self, since: float) -> None:
-        random_number = int.from_bytes(public_key(self._private), "little")  # hosts renew at different times
-        self._step_at = renewal_time(since, random_number)
+        own_deadlines = self._private.renew_at, self._private.drop_previous_at
+        return min(super().next_deadline(), *own_deadlines, *self._keyless.deadlines.values())
 
     def _publish(self) -> None:
-        self._members.publish(SIGNED, public_key(self._private))
-        self._members.publish(NEXT_RELAY_KEY, public_key(self._next_private))
+        self._members.publish(SIGNED, public_key(self._private.current))
+        self._members.publish(NEXT_RELAY_KEY, public_key(self._private.next))
 
-    def _read_keys(self, peers: set[PeerName]) -> None:
-        """Update the peers' current, previous and next keys. A peer has renewed if it uses its next key."""
-        published = self._members.published
-        before = self._keys
-        self._keys = {peer: key for peer in peers if (key := published(peer, SIGNED))}
-        # A peer's previous key stays while its current key is unchanged. A renewal replaces it.
-        unchanged = [peer for peer in self._previous_keys if self._keys.get(peer) == before[peer]]
-        renewed = [peer for peer, next_key in self._next_keys.items() if self._keys.get(peer) == next_key]
-        self._previous_keys = {peer: self._previous_keys[peer] for peer in unchanged}
-        self._previous_keys |= {peer: before[peer] for peer in renewed}
-        self._next_keys = {peer: key for peer in self._keys if (key := published(peer, NEXT_RELAY_KEY))}
-
-    def _find_keyless(self, non_members: set[PeerName], now: float) -> None:
-        """Update ``_keyless``: the non-members that have announced no key within ``KEY_DELAY``."""
-        if len(self._had_key) > MAX_PEERS:  # limit the set, because ephemeral hosts keep coming and going
-            self._had_key &= non_members
-        self._had_key |= non_members & self._records.keys()
-        candidates = non_members - self._had_key
-        undecided = candidates - self._keyless  # their keys may still be in flight
-        deadlines = {peer: self._awaited_until.get(peer, now + KEY_DELAY) for peer in undecided}
-        self._awaited_until = {peer: deadline for peer, deadline in deadlines.items() if now < deadline}
-        self._keyless = frozenset(candidates - self._awaited_until.keys())
+    def _read_keys(self, peers: set[PeerName]) -> dict[PeerName, _PeerKeys]:
+        """The signed keys of these peers. Peers without a key are left out."""
+        keys = {}
+        for peer in peers:
+            if current := self._members.published(peer, SIGNED):
+                old = self._peer_keys.get(peer)
+                previous = old.previous_after(current) if old else None
+                keys[peer] = _PeerKeys(current, self._members.published(peer, NEXT_RELAY_KEY), previous)
+        return keys
 
     def protects(self, peer: PeerName) -> bool:
         """Whether relays can never read frames to this peer: they are encrypted, or dropped without a key."""
-        return peer not in self._keyless
+        return peer not in self._keyless.peers
 
     def _shared_secret(self, private: bytes, peer: PeerName, key: bytes) -> bytes | None:
         """The secret shared with a peer that has this key; None if the key is invalid."""

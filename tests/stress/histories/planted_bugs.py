@@ -225,8 +225,8 @@ BUGS = {
     "forgotten-key-means-plaintext": Bug(
         (Promise.NO_PLAINTEXT,),
         "node/keys.py",
-        "self._find_keyless(others.difference(view.keys, view.ephemeral), now.mono)",
-        "self._keyless = frozenset({*others, *view.keys} - self._keys.keys() - {self._me})",
+        "self._keyless.update(non_members, self._records.keys(), now.mono)",
+        "self._keyless.peers = frozenset({*others, *view.keys} - self._peer_keys.keys() - {self._me})",
         "restart daemon",
     ),
     "wireguard-relays-get-plaintext": Bug(

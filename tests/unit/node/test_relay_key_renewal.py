@@ -69,7 +69,7 @@ def test_no_frame_is_lost_or_repeated_whenever_gossip_arrives(renewing: tuple[in
 def test_after_a_day_neither_old_frames_nor_old_private_keys_are_of_use() -> None:
     pair = Pair()
     recorded, keys = pair.send(), pair.keys[1]
-    leaked = {keys._private, keys._next_private}
+    leaked = {keys._private.current, keys._private.next}
     for _ in range(2):
         assert keys.next_deadline() <= pair.lab.now.mono + MAX_KEY_AGE
         pair.wait(MAX_KEY_AGE)
@@ -77,7 +77,7 @@ def test_after_a_day_neither_old_frames_nor_old_private_keys_are_of_use() -> Non
         pair.wait(OVERLAP)
         assert pair.deliver(recorded) == 0
         assert pair.deliver(pair.send()) == 2
-    assert not leaked & {keys._previous_private, keys._private, keys._next_private}
+    assert not leaked & {keys._private.previous, keys._private.current, keys._private.next}
 
 
 @pytest.mark.slow
