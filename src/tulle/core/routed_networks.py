@@ -10,9 +10,13 @@ here, such as subnets of internal networks, which must have no egress. The firew
 so an exception is needed where such a subnet lies inside a routed network. Exceptions take precedence.
 
 Two networks can also use the same addresses. Suppose that 10.1.0.0/16 is routed, and an internal network has
-10.1.2.0/24, with one container at 10.1.2.5. The sources exclude the whole /24, which also cuts off the routed
-network's containers in it. So a special source (``narrow_by``) returns the /24 in ``networks`` and
-10.1.2.5/32 in ``without``. The firewall then routes 10.1.0.0/16, except for 10.1.2.5.
+10.1.2.0/24, with one container at 10.1.2.5. The sources exclude the whole /24, which would also cut off the
+routed network's containers in it. So a special source (``narrow_by``) narrows that exception::
+
+                            networks        without
+    the sources             10.1.0.0/16     10.1.2.0/24
+    the narrowing source    10.1.2.0/24     10.1.2.5/32     (in this /24, exclude only this address)
+    the result              10.1.0.0/16     10.1.2.5/32
 """
 
 import asyncio
@@ -70,7 +74,7 @@ class RoutedNetworks:
                 return
             self._applied = None  # if a step fails, the next call must apply everything again
             await self._firewall.set_routed(wanted)
-            if wanted.networks:
+            if wanted.networks:  # set the sysctls that turn forwarding on
                 await asyncio.to_thread(restore, [Forwarding(self._bridge)])
             self._applied = wanted
 

@@ -28,7 +28,13 @@ _AS_ROOT = (
     'exec sh -c \'if [ "$(id -u)" = 0 ]; then exec "$@";'
     ' else exec sudo {} env SSH_CONNECTION="$SSH_CONNECTION" "$@"; fi\' - '
 )
-"""Runs the words that follow it as root: directly, or with ``sudo`` and the options in the braces."""
+"""The start of a remote command line. It runs the words that follow it as root: directly, or with ``sudo``.
+
+``format`` replaces the braces with the options for ``sudo``. The final ``-`` is the ``$0`` of ``sh -c``, so
+the following words become ``"$@"``. ``env`` restores ``SSH_CONNECTION``, which ``sudo`` would remove.
+"""
+_WITHOUT_PASSWORD = "-n"
+"""With this option, ``sudo`` fails instead of asking for a password."""
 _WITH_PASSWORD = "-k -S -p ''"
 """With these options, ``sudo`` always reads a password from the first line of its input."""
 _DISK_FULL = "No space left on device"
@@ -55,7 +61,11 @@ class Lost(Failed):
 
 
 class Shell:
-    """Runs scripts as root on this host."""
+    """Runs scripts as root on this host.
+
+    ``SshShell`` runs them elsewhere, by overriding ``_command_line``, ``_first_line``, ``_process_options``
+    and ``_failure``.
+    """
 
     name = "this host"
 
@@ -64,7 +74,7 @@ class Shell:
 
         The script is not in the arguments of a process, so it may contain secrets. Raises Failed.
         """
-        # The rest of the script is on standard input, so no command may read that.
+        # ``sh`` reads the script from standard input. Its commands get /dev/null, so they cannot consume it.
         text = f"{FUNCTIONS}\nset -e\n{{\necho '{MARK}'\n{script}\n}} </dev/null\n"
         done = self._execute("sh", io.BytesIO(text.encode()))
         _, mark, output = done.stdout.decode(errors="replace").partition(f"{MARK}\n")
@@ -80,6 +90,7 @@ class Shell:
             raise self._failure(done, started=True)
 
     def _execute(self, command: str, data: IO[bytes]) -> subprocess.CompletedProcess[bytes]:
+        """Run a command as root, with ``data`` on its standard input, and capture its output."""
         words = self._command_line(command)
         # In a session of its own, so that Ctrl-C does not interrupt a step in the middle.
         options: Any = {"start_new_session": True, **self._process_options()}
@@ -112,13 +123,13 @@ class Shell:
 
 
 class SshShell(Shell):
-    """Runs scripts as root on another host. ``control``: where the socket of the connection is made."""
+    """Runs scripts as root on another host. ``control``: the path for ssh's ControlMaster socket."""
 
     def __init__(self, name: str, control: str, caller: Caller) -> None:
         self.name = name
         self._control = control
         self._caller = caller
-        self._sudo_options = "-n"
+        self._sudo_options = _WITHOUT_PASSWORD
         self._password = ""
 
     def open(self) -> None:
@@ -130,8 +141,9 @@ class SshShell(Shell):
             raise UserError("the program ssh is missing here: install openssh-client") from None
         if status:
             raise Failed(f"`ssh {self.name}` does not work")
-        refused = self._exit_status(self._command_line("true"), stderr=subprocess.DEVNULL) == _SUDO_FAILED
-        if refused and sys.stdin is not None and sys.stdin.isatty():
+        # Try to become root without a password.
+        root_status = self._exit_status(self._command_line("true"), stderr=subprocess.DEVNULL)
+        if root_status == _SUDO_FAILED and sys.stdin is not None and sys.stdin.isatty():
             self._ask_password()
 
     def _ask_password(self) -> None:

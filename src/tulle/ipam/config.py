@@ -40,9 +40,11 @@ Bootstrap = Consensus | Seed | Observer
 class IpamConfig:
     """The settings of one peer's allocator.
 
-    ``reserve``: if it is set, the peer keeps a fair share of it, besides space in the default subnet.
-    ``may_yield``: while no address is in use, the ring of another group of hosts may replace this peer's
-    ring; see ``unused_ring``.
+    - ``reserve``: the end of the range, whose owners may allocate the addresses of isolated networks. If it
+      is set, the peer asks in advance for a fair share of it, besides space in the default subnet.
+    - ``is_ephemeral``: the peer never changes the ring, and only borrows small blocks of addresses.
+    - ``may_yield``: while no address is in use, the ring of another group of hosts may replace this peer's
+      ring; see ``unused_ring``.
     """
 
     peer: PeerName
@@ -71,6 +73,7 @@ class IpamConfig:
 
 
 def network_range(network: IPv4Network) -> Range:
+    """All addresses of a subnet, as integers. The range's ``end`` is the first address after the subnet."""
     start = int(network.network_address)
     return Range(start, start + network.num_addresses)
 

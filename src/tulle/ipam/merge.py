@@ -27,24 +27,31 @@ class RingMismatch(Exception):
 
 
 class Repaired(NamedTuple):
-    """The result of a merge. ``contested``: tokens that two peers claimed with the same version."""
+    """The result of a merge. ``contested``: tokens that two peers claimed with the same version.
+
+    The merge *repairs* such a conflict: it chooses a winner instead of rejecting the other ring.
+    """
 
     ring: Ring
     contested: frozenset[int]
 
 
 def check_compatible(mine: Ring, theirs: Ring) -> None:
-    """Raise RingMismatch if the rings divide different ranges or were made independently."""
+    """Raise RingMismatch if the rings divide different ranges or were made independently.
+
+    A ring's ``seeds`` are the peers of the IPAM bootstrap that created it; empty if they are unknown.
+    """
     if mine.range != theirs.range:
         raise RingMismatch(other_range(mine.range, theirs.range))
-    if mine.seeds and theirs.seeds and mine.seeds != theirs.seeds:  # the peers of the IPAM bootstrap
+    if mine.seeds and theirs.seeds and mine.seeds != theirs.seeds:
         raise RingMismatch(OTHER_BOOTSTRAP)
 
 
 def repairing_merge(mine: Ring, theirs: Ring) -> Repaired:
     """Join two rings by the total order of their entries. Raises RingMismatch."""
     check_compatible(mine, theirs)
-    if theirs.entries == mine.entries and (mine.seeds or not theirs.seeds):
+    learns_seeds = bool(theirs.seeds) and not mine.seeds
+    if theirs.entries == mine.entries and not learns_seeds:
         return Repaired(mine, frozenset())
     entries = {entry.token: entry for entry in mine.entries}
     contested = set()
@@ -65,4 +72,5 @@ def repairing_merge(mine: Ring, theirs: Ring) -> Repaired:
 
 
 def _rank(entry: Entry) -> tuple[int, int, int]:
+    """The order of the module's docstring: the entry with the highest rank wins."""
     return (entry.version, -entry.peer, -entry.free)

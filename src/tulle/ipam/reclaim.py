@@ -42,7 +42,9 @@ class Reclaimer:
         due = sorted(address for address in conflicts if now.mono >= self._retry_at.get(address, 0.0))
         for address in due[:BATCH]:
             wanted = Range(address, address + 1)
-            if not self._space_requests.request(wanted, self._owned.ring, now):  # the owner has refused
+            # ``request`` does not wait. Its result turns False on a later tick, once the owner has refused.
+            is_open = self._space_requests.request(wanted, self._owned.ring, now)
+            if not is_open:
                 self._note_denial(address, now)
 
     def _note_denial(self, address: int, now: Instant) -> None:

@@ -124,11 +124,11 @@ class ShortIdChanged(msgspec.Struct, frozen=True):
 
 
 class IsClone(msgspec.Struct, frozen=True):
-    """This machine is a clone: another running machine has its peer ID, and takes precedence
-    (``mesh.moves``).
+    """This machine is a clone: another running machine has its peer ID, and takes precedence.
 
-    ``witness`` is the IP address of the host that says so.
-    ``proof``: that machine's move proof (``mesh.moves``), not yet verified; empty if it has none.
+    ``witness`` is the IP address of the host that says so. That host could lie, so it passes on the other
+    machine's ``proof``: how often the host's state has moved to another machine, signed with the host key
+    (``mesh.moves``). The proof is not verified yet, and is empty if that machine has none.
     """
 
     witness: str

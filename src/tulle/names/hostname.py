@@ -1,6 +1,17 @@
 """Validates, completes and classifies DNS names, and converts them to the wire form of DNS messages.
 
 Arguments of type ``str`` are names with dots. Arguments of type ``bytes`` are in wire form (``wire_form``).
+
+Three functions make a name fully qualified. With the domain ``tulle.internal.``, they return:
+
+=============== ======================= ======================= =========================
+name            ``complete``            ``complete_inside``     ``of_container``
+=============== ======================= ======================= =========================
+web             web.tulle.internal.     web.tulle.internal.     web.tulle.internal.
+web.            web.                    UserError               web.tulle.internal.
+web.1           web.1.                  UserError               web.1.tulle.internal.
+example.org.    example.org.            UserError               example.org.
+=============== ======================= ======================= =========================
 """
 
 import re
@@ -15,7 +26,8 @@ MAX_LENGTH = 253
 UNHEALTHY = "_unhealthy"
 """The label that is put before each name of a container that is not ready: ``_unhealthy.web``."""
 ONE_OFF = "_oneoff"
-"""The first label of a name that only network policy uses: see ``catalog``."""
+"""The first label of a name that only network policy uses. With ``_oneoff.web``, policy treats a container of
+`compose run`, or a sidecar, as ``web`` (``catalog``)."""
 
 _OF_PORT = re.compile(r"_\d+-[\d-]+\._(tcp|udp)\.")
 _TRUNCATED_ID = re.compile(r"[0-9a-f]{12}\.")
@@ -53,18 +65,19 @@ def complete_inside(name: str, domain: str) -> str:
 
 
 def of_container(name: str, domain: str) -> str:
-    """The fully qualified name in ``domain`` of a container called ``name``. Raises UserError.
+    """The fully qualified name of a container called ``name``. Raises UserError.
 
-    The name may have dots: ``web.1`` becomes ``web.1.tulle.internal.`` A single label is in our domain, even
-    with a final dot.
+    ``domain`` is appended, unless the name is already under it, or has several labels and a final dot.
     """
-    if (name.endswith(".") and "." in name[:-1]) or is_under(name, domain):
+    is_fully_qualified = name.endswith(".") and "." in name[:-1]
+    if is_fully_qualified or is_under(name, domain):
         return complete(name, domain)
-    return _checked(f"{_checked(name, 'host name')}.{domain.rstrip('.')}", "host name") + "."
+    plain = _checked(name, "host name")
+    return _checked(f"{plain}.{domain.rstrip('.')}", "host name") + "."
 
 
 def is_under(name: str, domain: str) -> bool:
-    """Whether a name, with or without its final dot, is in ``domain``."""
+    """Whether a name, with or without its final dot, is below ``domain``, and is not the domain itself."""
     return name.lower().rstrip(".").endswith("." + domain.lower().rstrip("."))
 
 
@@ -121,6 +134,7 @@ def is_inside(name: bytes, domain: bytes) -> bool:
     if not name.endswith(domain):
         return False
     start = len(name) - len(domain)
+    # The matching bytes may begin in the middle of a label, so check that a label begins at ``start``.
     at = 0
     while at < start:
         at += 1 + name[at]
@@ -144,6 +158,7 @@ def reverse_address(name: bytes) -> IPv4Address | None:
     try:
         if zone == _REVERSE:
             return IPv4Address(b".".join(labels).decode("ascii"))
+        # In ip6.arpa, each label is one hexadecimal digit.
         groups = (b"".join(labels[at : at + 4]) for at in range(0, len(labels), 4))
         return without_prefix(IPv6Address(b":".join(groups).decode("ascii")))
     except ValueError:

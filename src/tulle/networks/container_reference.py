@@ -44,8 +44,9 @@ class ContainerRef:
     but any other two forms give different ids, even for the same container. ``netns_path``: the path of its
     network namespace. ``hostname``: its default DNS name; None: it has none.
 
-    For a container of an engine such as Docker, ``netns_path`` is empty, and ``id`` is what the user typed: a
-    name, an id or a prefix of an id. The engine must be asked to resolve it.
+    A container of an engine such as Docker has two stages. At first, ``netns_path`` is empty, and ``id`` is
+    what the user typed: a name, an id or a prefix of an id. Once the engine has resolved that, ``id`` is the
+    full id, and ``netns_path`` is ``/proc/PID/ns/net``.
     """
 
     id: str
@@ -54,11 +55,12 @@ class ContainerRef:
 
     @property
     def of_engine(self) -> bool:
+        """Whether an engine must still be asked for the container's network namespace."""
         return not self.netns_path
 
     @property
     def reference(self) -> str:
-        """The text that identifies its network namespace: the path if ``id`` is an engine's, else ``id``."""
+        """The text that identifies its network namespace: ``id``, or the path if ``id`` is an engine's."""
         return self.netns_path if is_engine_id(self.id) else self.id
 
 
@@ -68,6 +70,7 @@ def abbreviates(text: str, container_id: str) -> bool:
 
 
 def is_engine_id(container_id: str) -> bool:
+    """Whether this is a full container id, as Docker assigns them: 64 hexadecimal digits."""
     return _DOCKER_ID.match(container_id) is not None
 
 
@@ -82,7 +85,10 @@ _MAX_PATH = 1000
 
 
 def parse_container(text: str) -> ContainerRef:
-    """Parse one of the forms, without a check that the container exists. Raises UserError."""
+    """Parse ``pid:N``, ``/PATH``, ``netns:/PATH``, ``netns:NAME``, or a Docker name or id. Raises UserError.
+
+    This does not check that the container exists.
+    """
     if "\0" in text or any(ord(char) < 32 for char in text):
         raise UserError(f"{text!r} holds control characters; {_FORMS}")
     kind, separator, rest = text.partition(":")

@@ -54,7 +54,7 @@ class WireguardKeys:
         if view is self._seen:
             return False
         self._seen = view
-        hosts = (*view.keys, *view.ephemeral)
+        hosts = (*view.keys, *view.ephemeral)  # the peer IDs of the members, and of the ephemeral hosts
         others = [self._members.published(name, PUBLISHED) for name in hosts if name != self._me]
         self._owners = Counter(inside_address(key) for key in (self.public, *others) if key)
         self.addresses = frozenset(self._owners)

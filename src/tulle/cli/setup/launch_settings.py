@@ -31,7 +31,9 @@ def service_variables(session: Session) -> dict[str, str] | None:
     They apply if a user, and not systemd, starts a daemon with the service's state directory.
     """
     # The service's unit sets TULLE_SETTINGS. If it is set, this process has the variables already.
-    if "TULLE_SETTINGS" in os.environ or os.geteuid() or not path_exists(systemctl.SYSTEMD):
+    if "TULLE_SETTINGS" in os.environ:
+        return None
+    if os.geteuid() != 0 or not path_exists(systemctl.SYSTEMD):
         return None
     if shutil.which("systemctl") is None:  # in tulle's container, which sees the host's /run
         return None
@@ -45,7 +47,10 @@ def service_variables(session: Session) -> dict[str, str] | None:
 def inherited_flags(
     ctx: click.Context, session: Session, variables: Mapping[str, str], given: Collection[str]
 ) -> dict[str, Any]:
-    """The service's flags, except the fields that the user has ``given``.
+    """The service's flags by field name, except the fields that the user has ``given``.
+
+    The service has a flag either as a variable of its own, such as ``TULLE_MTU=1300``, or among the words of
+    ``TULLE_OPTIONS`` and ``TULLE_PEERS``, which take precedence.
 
     Also sets the session's socket to the service's, unless the user has specified one.
     """
@@ -58,11 +63,15 @@ def inherited_flags(
     with ctx.command.make_context(ctx.info_name, words, ctx.parent, obj=Session(TULLE)) as service:
         for name, value in service.params.items():
             is_written = service.get_parameter_source(name) is click.core.ParameterSource.COMMANDLINE
-            if is_written and value != () and name not in _NOT_FOR_DAEMON:
+            is_empty = value == ()  # an argument such as the peers, of which there are none
+            if is_written and not is_empty and name not in _NOT_FOR_DAEMON:
                 flags[name] = value
     if "socket" not in session.given:
         session.socket = configured_path(variables, "socket") or session.socket
-    replaced = set(given).union(*(group for group in _ALTERNATIVES if not group.isdisjoint(given)))
+    replaced = set(given)
+    for group in _ALTERNATIVES:
+        if not group.isdisjoint(given):
+            replaced |= group
     flags = {name: value for name, value in flags.items() if name not in replaced}
     if flags:
         note(f"note: the service's settings in {SETTINGS} apply, unless a flag replaces them")

@@ -65,8 +65,9 @@ class PortMappings:
             if (endpoint := self._veths.endpoints.at(veth)) is not None:
                 self._published[veth] = _Publication(self._reachable(endpoint), ports)
                 for version, owned_table in self._tables_of(veth).items():
+                    # This writes nothing. ``differences`` later compares the table with these commands.
                     owned_table.expect(commands(veth, version, *self._published[veth]))
-                # The previous daemon may have stopped between writing the tables and this step.
+                # Repeat the last step of ``present``, before which the previous daemon may have stopped.
                 self._veths.exempt_replies(endpoint, _container_side(ports))
 
     async def present(self, endpoint: Endpoint, ports: Sequence[Published]) -> None:
@@ -82,6 +83,7 @@ class PortMappings:
         async with self._changing:
             self._published[endpoint.veth] = wanted
             await uncancelled(self._apply(endpoint.veth))
+        # If the container runs a VPN, the replies from these ports must bypass it.
         self._veths.exempt_replies(endpoint, _container_side(ports))
 
     async def absent(self, veth: str) -> None:
@@ -103,12 +105,14 @@ class PortMappings:
         await _move_udp_clients(ports, set(addresses.values()))
 
     def _tables_of(self, veth: str) -> dict[int, OwnedTable]:
+        """The container's table for each IP version."""
         return {version: self._own_tables.own(_table_of(veth, version)) for version in CONTAINER_PORTS}
 
     def _reachable(self, endpoint: Endpoint) -> Addresses:
-        """The addresses at which this host can reach a container. Over IPv6, replies need the gateway."""
+        """The container's first address, for each IP version over which this host can reach it."""
+        # Over IPv6, the replies need this host as the container's default gateway.
         versions = (4, 6) if endpoint.ipv6 and self._veths.has_gateway else (4,)
-        return {version: address.ip for address in endpoint.addresses[:1] for version in versions}
+        return dict.fromkeys(versions, endpoint.addresses[0].ip) if endpoint.addresses else {}
 
     async def differences(self, complete: bool) -> list[Difference]:
         """The containers whose tables another process has changed, or whose address has changed.
@@ -150,7 +154,10 @@ def _container_side(ports: Iterable[Published]) -> PortRanges:
 
 
 async def _move_udp_clients(ports: Sequence[Published], addresses: Collection[IPv4Address]) -> None:
-    """Delete the conntrack entries of UDP flows at these ports, unless they go to the ``addresses``."""
+    """Delete the conntrack entries of UDP flows at these ports, unless they go to the ``addresses``.
+
+    Otherwise conntrack would keep a flow at its old destination for as long as the external client sends.
+    """
     backends = {
         Port(protocol, mapping.host_port, mapping.range): [
             Backend(address, mapping.container_port) for address in addresses
@@ -166,7 +173,7 @@ def _changed(tables: Iterable[tuple[str, OwnedTable]]) -> set[str]:
 
 
 def _table_of(veth: str, version: int) -> Table:
-    family, pattern = CONTAINER_PORTS[version]
+    family, pattern = CONTAINER_PORTS[version]  # such as "ip" and "tulle-ports-*"
     return Table(family, pattern.replace("*", veth))
 
 
@@ -202,12 +209,13 @@ def forwards_of(port: Published, address: IPv4Address, version: int) -> Iterator
     A range with the same port numbers in the container needs one rule, even for thousands of ports, as for
     telephony. Other ranges need a rule per port.
     """
-    at = ip_address(port.host_ip) if port.host_ip else ANY[version]
-    if at.version != version:
+    host_ip = ip_address(port.host_ip) if port.host_ip else ANY[version]
+    if host_ip.version != version:
         return
     # ``port.range`` is the number of consecutive ports.
-    per_rule = port.range if port.host_port == port.container_port else 1
+    ports_per_rule = port.range if port.host_port == port.container_port else 1
     for protocol in port.protocol.split(","):
-        for offset in range(0, port.range, per_rule or 1):
+        for offset in range(0, port.range, ports_per_rule or 1):  # an empty range must not make the step 0
             target = Backend(address, port.container_port + offset)
-            yield Forward(Port(protocol, port.host_port + offset, per_rule), frozenset([target]), at)
+            published = Port(protocol, port.host_port + offset, ports_per_rule)
+            yield Forward(published, frozenset([target]), host_ip)

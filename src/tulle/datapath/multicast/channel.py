@@ -13,7 +13,7 @@ from tulle.mesh.peername import PeerName
 
 
 class GroupChannel(PeerRecords[Interest]):
-    """The gossip channel "tulle-groups"."""
+    """The gossip channel "tulle-groups", with one ``Interest`` for each peer: its groups, or all groups."""
 
     name = "tulle-groups"
     records_per_message = 256
@@ -45,6 +45,7 @@ class GroupChannel(PeerRecords[Interest]):
                 else "this host gets only the multicast of its own groups again"
             )
         self._everything_reason = everything
+        # ``PeerRecords._announce`` assigns the real version, and gossips ``_own`` if it has changed.
         self._own = Interest(version=0, groups=listed, everything=bool(everything))
         self._announce(now)
 

@@ -1,6 +1,8 @@
 """Tracks the UDP addresses at which the peer of a sleeve path may be reachable.
 
-These are the addresses that the peer has announced, and the source addresses of its messages.
+These are the addresses that the peer has announced, and the source addresses of its messages. An ``endpoint``
+is one of them, with its port. A ``local`` address is the IP address of this host to which the peer sends. The
+path uses it as the source address of its own datagrams to that endpoint.
 """
 
 from collections.abc import Iterable
@@ -18,11 +20,11 @@ class PeerAddresses:
 
     def __init__(self, announced: Iterable[UdpAddress]) -> None:
         self.current: UdpAddress | None = None
-        """Where the other end has replied; None until it has."""
+        """The address to which frames go, which the path chooses; None until the other end has replied."""
         self._announced = list(dict.fromkeys(announced))[:MAX_ANNOUNCED]
         self._sources: list[UdpAddress] = []
         self._locals: dict[UdpAddress, str] = {}
-        """By the peer's address, the address of ours that it sends to."""
+        """The local address for each endpoint."""
 
     @property
     def known(self) -> bool:

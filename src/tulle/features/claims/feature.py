@@ -2,8 +2,18 @@
 problems.
 
 A *claim* says that a Compose project's name, data or port belongs to one host or project. A *second copy* is
-a container that runs although another host has its service's data. The package's docstring explains both, and
-lists the parts that this feature creates.
+a container that runs although another host has its service's data. The package's docstring explains both.
+
+The feature's hooks pass the work on to these parts:
+
+- ``Ledger`` has the claims of all hosts. ``of(project)`` tells who owns a project's data.
+- ``Observer`` has each project's containers on this host, as ``LocalContainer`` values with their mounts.
+- ``OwnClaims`` makes and ends this host's claims. ``request(project)`` has it plan a project's claims again.
+- ``SecondCopies`` finds this host's second copies, and *cuts them off*: they lose their DNS names, their
+  published ports and their connections.
+
+An ``Obstacle`` says why a container's data does not allow it to run here. A *sidecar*
+(``network_mode: service:NAME``) uses the network namespace of another container.
 """
 
 from collections.abc import Iterable
@@ -36,8 +46,10 @@ class Claims(Feature):
     def __init__(self, core: Core) -> None:
         self._core, self._inventory, self._ledger = core, core.inventory, Ledger(core.runner.node)
         self._observer = Observer(core, self._ledger)
-        self._copies = SecondCopies(core, self._ledger, self._observer, core.container_records.refresh)
-        self._own = OwnClaims(core, self._ledger, self._observer, self._copies.update)
+        self._copies = SecondCopies(
+            core, self._ledger, self._observer, refresh=core.container_records.refresh
+        )
+        self._own = OwnClaims(core, self._ledger, self._observer, planned=self._copies.update)
         self._status = ClaimStatus(core, self._ledger, self._observer, self._copies)
         self._commands = ProjectCommands(core.runner, self._ledger, self._observer, self._own)
         core.runner.subscribe(ContainersChanged, lambda _: self._own.containers_changed())
@@ -59,19 +71,25 @@ class Claims(Feature):
             return reason
         if (blocked := self._blocked(container)) is None:
             return ""
+        local, obstacle = blocked
         siblings = self._observer.containers(project)
-        project_up = refusals.project_up(container)
-        first_step = refusals.first_step(
-            container, project_up, [] if project_up else self._startable(container)
-        )
-        return refusals.data_elsewhere(container, *blocked, siblings, first_step, self._ledger)
+        # The message suggests `tulle project up`. Where that cannot work, ``up_command`` is "", and the
+        # message suggests a Compose command for the services that may start here.
+        up_command = refusals.project_up(container)
+        startable = [] if up_command else self._startable(container)
+        first_step = refusals.first_step(container, up_command, startable)
+        return refusals.data_elsewhere(container, local, obstacle, siblings, first_step, self._ledger)
 
     def _blocked(self, container: ContainerInfo) -> tuple[LocalContainer, Obstacle] | None:
         """The container, or a sidecar of it, that must not start here, and why; None if all may start.
 
-        A sidecar (``network_mode: service:NAME``) cannot be refused, because Docker asks no network driver at
-        its start. But Compose creates all containers before it starts the first. So tulle refuses the
-        container whose network the sidecar would use.
+        A sidecar cannot be refused, because Docker asks no network driver at its start. But Compose creates
+        all containers before it starts the first. So tulle refuses the container whose network the sidecar
+        would use.
+
+        There are two exceptions. A container *shields* its sidecars if this host owns its service, because an
+        owner must always serve. And a container in which tulle 0.16 saw no data is *tolerated* after the
+        upgrade, until it has its claim.
         """
         project = project_of(container)
         owners, siblings = self._ledger.of(project), self._observer.containers(project)
@@ -96,6 +114,7 @@ class Claims(Feature):
     def complete_record(self, container: ContainerInfo, record: ContainerRecord) -> ContainerRecord:
         if PUBLISH in container.labels.own:  # the new record may serve other ports
             self._own.request(container.labels.project)
+        # Only a project's containers can be second copies. But any container is cut off with its sidecar.
         if not record.runs or not (project_of(container) or self._inventory.sidecars_of(container)):
             return record
         # The named volumes in which it keeps no data. Volumes with data are in the claims.
@@ -112,12 +131,13 @@ class Claims(Feature):
     def endpoint_changed(self, change: Change) -> None:
         """Look at the endpoint's container again. Podman describes a container before it has an endpoint, so
         ``container_changed`` alone would miss that it now runs on a tulle network."""
-        if (container := self._inventory.of(change.endpoints[-1])) is not None:
+        endpoint = change.endpoints[-1]  # after the change; or before it, if it was removed
+        if (container := self._inventory.of(endpoint)) is not None:
             for each in filter(project_of, (container, *self._inventory.sidecars_of(container))):
                 self.container_changed(each, each)
 
     def shared_state_changed(self) -> None:
-        self._own.names_changed()
+        self._own.names_changed()  # a claim on a port depends on its queue, which DNS names can change
 
     def _volumes_listed(self, volumes: Iterable[tuple[str, DataMount]]) -> None:
         self._own.request(*self._observer.volumes_listed(volumes))

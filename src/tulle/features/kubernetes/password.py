@@ -23,6 +23,7 @@ log = logging.getLogger(__name__)
 
 NAME = "tulle"
 UNENCRYPTED = ""
+"""Stands for the password of a cluster that has none. In contrast, None is a missing or unknown password."""
 _MAX_DIGESTS = 32  # how many of its passwords a node remembers
 _INTERVAL = 4.0
 
@@ -39,8 +40,10 @@ def password_in(secret: KeyValues) -> str | None:
 
 
 async def read_or_create(client: Client, known: str | None) -> str:
-    """The password of the cluster. An empty Secret gets the ``known`` password, or a new one.
-    Raises ApiError."""
+    """The password of the cluster. Raises ApiError.
+
+    An empty Secret gets the password that this node has stored (``known``), or else a new one.
+    """
     while True:
         secret = await client.get(f"{client.own('secrets')}/{NAME}", KeyValues)
         if secret is None:
@@ -84,8 +87,13 @@ def _digest(password: str) -> str:
 class PasswordSecret:
     """Updates the Secret when the cluster's password changes, and stores the Secret's password on this node.
 
-    A daemon adopts the Secret's password only when it starts. So a daemon without peers restarts if the
-    Secret gets a password that it has never used.
+    A daemon adopts the Secret's password only when it starts. If the Secret differs from the cluster's
+    current password, the first case that fits applies:
+
+    - The Secret is empty, or has a password that this node used earlier: it gets the current password, if
+      this node knows that.
+    - It has another password than at launch, and this node has no peers: the daemon restarts to adopt it.
+    - Otherwise ``problems`` reports the mismatch, unless this node does not know the current password.
     """
 
     def __init__(self, core: Core, client: Client) -> None:
@@ -102,7 +110,7 @@ class PasswordSecret:
         self.watch = Watch(client, client.own("secrets"), KeyValues, self.check.request, NAME)
 
     def problems(self) -> list[Problem]:
-        if self.watch.is_complete and self.watch.only is None:  # the Secret does not exist
+        if self.watch.is_complete and self.watch.only is None:  # the API server has listed no such Secret
             return [Problem(Code.KUBE_MANIFEST_INCOMPLETE, _missing(self._client))]
         if self._is_foreign:
             return [
@@ -120,10 +128,11 @@ class PasswordSecret:
         waiting for a new password.
         """
         members = self._node.members
-        if members is None:
+        if members is None:  # only an encrypted cluster has a membership
             return UNENCRYPTED
-        if members.gatekeeper.changed_password is not None:
+        if members.gatekeeper.changed_password is not None:  # gossiped after a change
             return members.gatekeeper.changed_password.decode(errors="replace")
+        # This is the password from the launch, or a random placeholder if this host has no safe password.
         in_use = members.gatekeeper.password.decode(errors="replace")
         return in_use if in_use == self._at_launch else None
 
@@ -132,7 +141,7 @@ class PasswordSecret:
         if current is not None and _digest(current) not in self._used_digests:
             self._used_digests = [*self._used_digests, _digest(current)][-_MAX_DIGESTS:]
             self._keep(stored.KNOWN_PASSWORDS, self._used_digests)
-        if secret is None or not self.watch.is_current:
+        if secret is None or not self.watch.is_current:  # an interrupted watch may have an outdated Secret
             return
         in_secret = password_in(secret)
         self._is_foreign = False
@@ -152,5 +161,6 @@ class PasswordSecret:
             self._is_foreign = current is not None
 
     def _keep(self, key: str, value: object) -> None:
+        """Store a value in the state file. The node only queues the record; the pump carries that out."""
         self._node.keep(stored.record(key, value))
         self._pump()

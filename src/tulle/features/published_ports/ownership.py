@@ -1,8 +1,14 @@
 """Keeps other projects' containers from a published port that a Compose project has claimed.
 
 The start of such a container is refused. If it runs anyway, as after a partition, it *waits*: it gets no new
-connections, even while the owner has no backend. Containers without a project claim their ports too. A
-project's container is not refused for such a port, but starts and waits.
+connections, even while the owner has no backend.
+
+A container without a project claims its ports too, as the project "". Such a claim refuses no start: a
+project's container that wants the port starts, and waits.
+
+The services that want a port form its *queue* (``resources.port_queue``), and the first one gets the port. A
+``BackendPort`` is one published port in a container's record. Its ``place`` is its position in that queue, or
+``WAITING`` if it waits for another project's claim.
 
 This module only reads the claims. ``features/claims`` makes and ends them.
 """
@@ -26,9 +32,12 @@ from tulle.resources.port_queue import first_project, queue_of
 
 
 class PortOwnership:
+    """Applies the claims on ports to this host's containers: refuses starts, and makes backends wait."""
+
     def __init__(self, node: Node, records: ContainerRecords) -> None:
         self._node, self._records = node, records
-        self._channel, self._me = node.containers, node.mesh.self_name
+        self._channel = node.containers  # the container records and claims of all hosts
+        self._me = node.mesh.self_name
         self._publishing: set[str] = set()
         """The IDs of this host's containers whose records have had ports."""
 
@@ -44,6 +53,7 @@ class PortOwnership:
 
     def refusal(self, container: ContainerInfo) -> str:
         """Why a container must not start; "" if no other project has its ports."""
+        # Only its ``own`` labels can publish ports, not the labels of its image.
         if not container.labels.own or self._is_connected(container):
             return ""
         project = container.labels.project
@@ -104,18 +114,25 @@ class PortOwnership:
         return self._channel.port_owners.blocking(port, record.project, self._me) if port else None
 
     def _other_owner(self, port: Port, project: str) -> str:
-        """The other project that has a port, or "". Ephemeral hosts make no claims, so only the port's queue
-        shows their projects."""
+        """The project that keeps ``project`` from a port; "" if none does, or if the owner has no project.
+
+        A claim decides, if there is one. Otherwise the first project in the port's queue has the port,
+        because ephemeral hosts make no claims.
+        """
         owners, names = self._channel.port_owners, self._node.names
         if owners.owner(port) is not None or names is None:
             claim = owners.blocking(port, project, self._me)
             return claim.project if claim is not None else ""
-        settings = self._node.settings.of_kind(PublishedPort)
-        first = first_project(queue_of(port, PortCatalog.of(names, self._node.containers), settings))
+        settings = self._node.settings.of_kind(PublishedPort)  # the ports from `tulle port add`
+        queue = queue_of(port, PortCatalog.of(names, self._node.containers), settings)
+        first = first_project(queue)  # the queue has each project in the form of a DNS label
         return "" if first == project_label(project) else first
 
     def _backends(self) -> list[tuple[ContainerRecord, Port, BackendPort]]:
-        """Each port of each running container of this host."""
+        """Each published port of this host's running containers, as a parsed ``Port`` and as in the record.
+
+        Second copies are left out: another host has their data, so they serve no ports.
+        """
         records = filter(None, (self._channel.get(self._me, each) for each in sorted(self._publishing)))
         return [
             (record, port, backend)

@@ -34,20 +34,23 @@ async def follow_default_route(endpoints: Sequence[Endpoint], only_to_lan: bool 
     """
 
     def move(host: Rtnl, inside: Rtnl) -> None:
+        """``host`` and ``inside`` are netlink sockets on the host and in the container."""
         veths = filter(None, (find_link(host, endpoint.veth) for endpoint in endpoints))
-        links = {veth.peer for veth in veths if veth.peer_namespace is not None}
+        # The ifindexes of the container's ends, except for the ends that are still in the host's namespace.
+        tulle_links = {veth.peer for veth in veths if veth.peer_namespace is not None}
         routes = inside.dump(netlink.list_routes(netlink.MAIN_TABLE))
-        target = next((route.link for route in routes if route.is_default), 0)
+        default_link = next((route.link for route in routes if route.is_default), 0)  # 0: no default route
         removals = [
             netlink.delete_route(route)
             for route in routes
-            if route.network == MULTICAST and route.link in links - {target}
+            if route.network == MULTICAST and route.link in tulle_links - {default_link}
         ]
-        if not removals or not target:
+        if not removals or not default_link:
             return
-        if target in links and not only_to_lan:
-            inside.send([netlink.on_link_route(target, MULTICAST, yielding=True), *removals])
-        elif (link := link_at(inside, target)) is not None and link.kind in _LAN_KINDS:
+        if default_link in tulle_links and not only_to_lan:
+            # ``yielding`` adds the route behind the existing multicast routes, instead of replacing one.
+            inside.send([netlink.on_link_route(default_link, MULTICAST, yielding=True), *removals])
+        elif (link := link_at(inside, default_link)) is not None and link.kind in _LAN_KINDS:
             inside.send(removals)
 
     try:

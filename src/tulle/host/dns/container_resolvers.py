@@ -42,8 +42,8 @@ _FileId = tuple[int, int]  # device and inode
 class Resolvers(NamedTuple):
     """What a container's resolv.conf says.
 
-    ``servers`` include ``ALWAYS``. ``search``: the search domains, in wire form, under which tulle may answer
-    with container names.
+    ``servers`` include ``ALWAYS``. ``search`` has the search domains, in wire form, that an application
+    appends first. With ``corp.example``, a query for ``db.corp.example`` may mean the container ``db``.
     """
 
     servers: Servers = frozenset()
@@ -79,8 +79,10 @@ def read_search_domains(reference: str) -> Domains:
 
 
 def _search_domains(files: Collection[ResolvConf]) -> Domains:
-    """The first search domain of each file. A file with ``ndots:0`` has none here, because its applications
-    try the plain name before any search domain.
+    """The first search domain of each file.
+
+    Later domains do not matter, because a container's short name is already answered under the first. A file
+    with ``ndots:0`` has none here, because its applications try the plain name before any search domain.
     """
     domains: Domains = {}
     if any(domain.startswith("svc.") for file in files for domain in file.search):
@@ -97,29 +99,37 @@ def _read_files(references: Iterable[str], with_host_root: bool) -> dict[str, li
     Processes that have this host's root directory, as after `ip netns exec`, are ignored unless
     ``with_host_root`` is set.
     """
-    namespaces: dict[str, str] = {}
+    namespaces: dict[str, str] = {}  # by reference, as the link /proc/PID/ns/net shows them
     for reference in references:
         with suppress(OSError, UserError):  # it has exited
             namespaces[reference] = f"net:[{os.stat(netns_lookup.parse_reference(reference)).st_ino}]"
-    host_roots = {_file_id("/")}
-    with suppress(PermissionError):  # differs only if the daemon runs in a container
-        host_roots.add(_file_id("/proc/1/root"))
-    # By network namespace and then by mount namespace: the pid of one process.
-    processes: dict[str, dict[str, str]] = {namespace: {} for namespace in namespaces.values()}
-    for pid in filter(str.isdecimal, os.listdir(PROCESSES)):
-        with suppress(OSError):  # it has exited
-            by_mounts = processes.get(os.readlink(f"/proc/{pid}/ns/net"))  # much cheaper than stat
-            if by_mounts is not None and (with_host_root or _file_id(f"/proc/{pid}/root") not in host_roots):
-                by_mounts.setdefault(os.readlink(f"/proc/{pid}/ns/mnt"), pid)
+    processes = _processes_in(namespaces.values(), with_host_root)
     return {
         reference: [file for pid in processes[namespace].values() for file in _file_of(pid)]
         for reference, namespace in namespaces.items()
     }
 
 
+def _processes_in(namespaces: Iterable[str], with_host_root: bool) -> dict[str, dict[str, str]]:
+    """For each of these network namespaces, the pid of one of its processes in each mount namespace."""
+    host_roots = {_file_id("/")}
+    with suppress(PermissionError):  # differs only if the daemon runs in a container
+        host_roots.add(_file_id("/proc/1/root"))
+    processes: dict[str, dict[str, str]] = {namespace: {} for namespace in namespaces}
+    for pid in filter(str.isdecimal, os.listdir(PROCESSES)):
+        with suppress(OSError):  # it has exited
+            by_mounts = processes.get(os.readlink(f"/proc/{pid}/ns/net"))  # much cheaper than stat
+            if by_mounts is not None and (with_host_root or _file_id(f"/proc/{pid}/root") not in host_roots):
+                by_mounts.setdefault(os.readlink(f"/proc/{pid}/ns/mnt"), pid)
+    return processes
+
+
 def _file_of(pid: str) -> list[ResolvConf | None]:
-    """A process's resolv.conf as a list of one; [None] if it is unreadable. Empty if the process has no such
-    file, like a pod's pause container, or has exited.
+    """What a process adds to its container's list of files:
+
+    - ``[file]``: its resolv.conf.
+    - ``[None]``: the file is unreadable, so the container's servers cannot be known.
+    - ``[]``: the process has no such file, like a pod's pause container, or has exited.
     """
     root = f"{PROCESSES}/{pid}/root"
     try:

@@ -60,7 +60,7 @@ QUERIES_PER_TURN = 64
 """Queries to answer before the event loop does other work. They take less than a millisecond."""
 MAX_QUERY_SIZE = 4096
 """Longer queries are truncated."""
-_CONTROL_SIZE = socket.CMSG_SPACE(20)
+_CONTROL_SIZE = socket.CMSG_SPACE(20)  # for an ``in6_pktinfo``; an ``in_pktinfo`` is smaller
 _RECEIVE_BUFFER = 1 << 20
 """Bytes for queries that arrive while the event loop is busy, or while the daemon restarts."""
 _SEND_BUFFER = 8 << 20
@@ -82,8 +82,12 @@ class Backlog(NamedTuple):
 class UdpPort:
     """Answers queries on a bound socket.
 
-    ``forward`` gets the queries that ``resolver`` does not answer. It also gets the *deferred* queries: all
-    from source port ``deferred_from`` upwards, which may be meant for another server (``UNVERIFIED_PORTS``).
+    For each query, ``resolver`` returns a reply, which is sent immediately, or else a ``Verdict``. A query
+    with any verdict but ``DROP`` goes to ``forward``.
+
+    A query from source port ``deferred_from`` upwards is *deferred*: it goes to ``forward`` even if there is
+    a reply. The DNS redirection in containers gives such a port to a query that may be meant for another
+    server, as with `dig @SERVER` (``redirect_rules.UNVERIFIED_PORTS``), and ``forward`` checks that.
     """
 
     def __init__(
@@ -127,8 +131,9 @@ class UdpPort:
         )
 
     def _answer(self) -> bool:
-        """Handle the queries in the socket. Returns whether one was forwarded, and so the event loop has
-        work.
+        """Handle the queries in the socket. Returns whether one was forwarded.
+
+        ``add_reader`` calls this without a turn of the event loop. A forwarded query needs such a turn.
         """
         has_forwarded = False
         for _ in range(QUERIES_PER_TURN):
@@ -143,9 +148,9 @@ class UdpPort:
             if self._is_wildcard:
                 control = _without_interface(control)
             reply = self._resolver.answer_udp(query, _packed(client[0]))
-            is_deferred = client[1] >= self._deferred_from and len(query) >= HEADER
+            is_deferred = client[1] >= self._deferred_from and len(query) >= HEADER  # has a DNS header
             if isinstance(reply, bytes) and not is_deferred:
-                if self.on_answer is not None and not reply[3] & 15:  # no error code
+                if self.on_answer is not None and not reply[3] & 15:  # its RCODE is NOERROR
                     self.on_answer(client, query)
                 self._send(control, client, reply)
             elif is_deferred or reply is not Verdict.DROP:
@@ -163,7 +168,10 @@ class UdpPort:
 
 
 def _without_interface(control: _Control) -> _Control:
-    """Zero the ifindex in ``in6_pktinfo`` or ``in_pktinfo``, so that the routing table chooses it."""
+    """Zero the ifindex in ``in6_pktinfo`` or ``in_pktinfo``, so that the routing table chooses it.
+
+    The ifindex has four bytes. For IPv6 it follows the address; for IPv4 it comes first.
+    """
     return [
         (level, kind, data[:16] + bytes(4) if level == socket.IPPROTO_IPV6 else bytes(4) + data[4:])
         for level, kind, data in control

@@ -37,9 +37,13 @@ from tulle.networks.ipv6 import PREFIX, subnet_with_prefix, with_prefix
 from tulle.networks.mac_address import network_of
 
 _CHAINS = (
+    # Drops the source addresses that a network does not own. The next two chains jump here.
     nft.Chain("sources"),
+    # Checks the frames for the bridge's own MAC address, before conntrack (priority -200) sees them.
     nft.Chain("arriving", "prerouting", "filter", -306),
+    # Checks ICMPv6 for the host. Neighbour discovery is partly multicast, which ``arriving`` does not check.
     nft.Chain("announcements", "input", "filter", -306),
+    # Drops what the host sends or forwards to an address whose owner is changing.
     nft.Chain("moving", "postrouting", "filter", 310),
 )
 
@@ -58,14 +62,17 @@ def table(
 ) -> list[nft.Command]:
     """The commands that replace the table; none if it would drop nothing. ``mac``: the bridge's address.
 
-    ``moving``: the addresses whose owner is changing to another network. The host sends nothing to them.
+    ``moving``: the addresses whose owner is changing to another network. The host sends nothing to them,
+    because its conntrack and neighbour entries may still refer to the previous owner (``forget_former``).
     """
+    # Each rule is a tuple of its chain, a comment, and its expressions.
     rules = [rule for sources in networks for rule in _source_rules(sources)]
     if rules:
-        arriving, check = match(meta("iifname"), bridge), jump("sources")
+        from_bridge, check = match(meta("iifname"), bridge), jump("sources")
+        to_host, is_icmpv6 = match(field("ether", "daddr"), mac), match(meta("l4proto"), "ipv6-icmp")
         rules += [
-            ("arriving", "not bridged", [arriving, match(field("ether", "daddr"), mac), check]),
-            ("announcements", "neighbour discovery", [arriving, match(meta("l4proto"), "ipv6-icmp"), check]),
+            ("arriving", "not bridged", [from_bridge, to_host, check]),
+            ("announcements", "neighbour discovery", [from_bridge, is_icmpv6, check]),
         ]
     # Only tracked packets have a direction, so these rules spare bridged packets, which are untracked.
     for direction in (IS_REQUEST, IS_REPLY):
@@ -79,8 +86,9 @@ def _source_rules(sources: Sources) -> Iterator[nft.Rule]:
     for subnet in sources.foreign_subnets:
         foreign.append(match(field("ip", "saddr"), prefix(subnet)))
         foreign.append(match(field("ip6", "saddr"), prefix(subnet_with_prefix(subnet))))
-    for matches in _any_address("saddr", sources.own) if sources.foreign_subnets else ():
-        yield "sources", "own addresses", [matches, sent_on(sources.network), ACCEPT]
+    if sources.foreign_subnets:  # only a rule for a whole subnet could drop an own address
+        for matches in _any_address("saddr", sources.own):
+            yield "sources", "own addresses", [matches, sent_on(sources.network), ACCEPT]
     for matches in foreign:
         yield "sources", "addresses of another network", [matches, sent_on(sources.network), DROP]
 
@@ -106,15 +114,16 @@ def neighbours(bridge: str) -> set[tuple[IPv4Address, int]]:
     for entry in entries:
         address, mac = ip_address(entry.ip), entry.mac
         if mac and network_of(mac) and (address.version == 4 or address in PREFIX):
-            found.add((IPv4Address(address.packed[-4:]), network_of(mac)))
+            ipv4 = IPv4Address(address.packed[-4:])  # a container's IPv6 address ends with its IPv4 address
+            found.add((ipv4, network_of(mac)))
     return found
 
 
 def forget_former(bridge: str, moved: Collection[IPv4Address], backends: Mapping[IPv4Address, str]) -> None:
     """Delete the conntrack entries and neighbour entries of addresses that have moved to another network.
 
-    The neighbour entries of ``backends`` stay, because published ports have just set them. Blocking. Raises
-    OSError.
+    ``backends`` has the permanent neighbour entries of published ports: MAC addresses by IP address. These
+    entries stay, because they were just set for the new owner. Blocking. Raises OSError.
     """
     index, outdated = bridge_index(bridge), [address for address in moved if address not in backends]
     with Rtnl() as rtnl:

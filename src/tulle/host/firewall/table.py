@@ -11,6 +11,16 @@ addresses only updates its sets. The reconciler calls ``differences`` to repair 
 
 ``Wanted`` has everything that the main table's rules depend on. The setters fill in a part of it, and
 ``_load`` reads the rest from the host, such as its bridges and subnets (``HostLayout``).
+
+After a failed write (``_is_outdated``), ``differences`` asks for a reload without any comparison. Otherwise
+it rereads the kernel's tables only if it has just reloaded the main table, or for one of these reasons:
+
+- The reconciler asks for a ``complete`` comparison, as it does after a notification from nftables.
+- ``HostLayout.routes_changed``: a route has changed, and with it perhaps the uplinks or the host's subnets.
+- Legacy iptables is in use, which sends no notifications.
+- ``_last_clean`` is None: no comparison has shown that the current tables are correct.
+
+It then compares the tables, unless neither a table nor a route has changed since ``_last_clean``.
 """
 
 import asyncio
@@ -64,7 +74,8 @@ class Firewall:
             with _as_user_error():
                 await self._accept_rules.take_over()
                 can_count = await self._main.take_over()
-            # Features start later. Until then, their previous tables show which traffic must still pass.
+            # The features that call the setters start later. Until then, keep accepting the traffic of each
+            # feature whose table the previous daemon has left.
             self._accept_rules.docker_ports = await asyncio.to_thread(tables.DOCKER_PORTS[4].exists)
             self._want(
                 exposed=tuple(exposed),
@@ -98,7 +109,7 @@ class Firewall:
         await self._set_addresses(self._main.peers, [_plain(address) for address in addresses])
 
     async def set_attached(self, addresses: Collection[str]) -> None:
-        """Let exactly these addresses of containers reach only DNS and ping on this host."""
+        """Restrict exactly these addresses of containers: on this host, they reach only DNS and ping."""
         await self._set_addresses(self._main.attached, addresses)
 
     async def set_admitted(self, addresses: Collection[str]) -> None:
@@ -154,14 +165,14 @@ class Firewall:
                 await self._load()
 
     async def set_resolver_ports(self, ports: PrivatePorts) -> None:
-        """Rewrite port 53 of these addresses: see ``resolver_port``."""
+        """Rewrite port 53 of each address to the private port that tulle's DNS server has bound there."""
         async with self._lock:
             self._want(resolver_ports=ports)
             was_outdated = self._is_outdated
             self._is_outdated = True  # it stays True if the write fails
             with _as_user_error():
                 await self._main.write()
-            self._is_outdated = was_outdated  # this write is only a part of a ``_load`` that may be due
+            self._is_outdated = was_outdated  # a write alone does not make up for a failed ``_load``
 
     def _want(self, **changes: Any) -> None:
         self._main.wanted = replace(self._main.wanted, **changes)
@@ -240,14 +251,14 @@ class Firewall:
 
     async def differences(self, complete: bool) -> list[Difference]:
         """What the reconciler must repair or report. Without ``complete``, rereading nftables is optional."""
-        if self.foreign.saved.files:  # damaged rule files, which the user may have fixed by now
+        if self.foreign.saved.files:  # search again for damaged rule files: the user may have fixed them
             await asyncio.to_thread(self.foreign.saved.search)
         async with self._lock:
             found = await self._compare_if_changed(complete)
         return [*found, *await self.diagnosis.update()]
 
     async def _compare_if_changed(self, complete: bool) -> list[Difference]:
-        """``_compare``, unless nothing can have changed. This first applies changes of the surroundings."""
+        """``_compare``, unless nothing can have changed. This first applies unreported changes."""
         if self._is_outdated:
             return [self._needs_reload("lacked a change", expected=True)]
         wanted, layout = self._main.wanted, self._layout
@@ -262,14 +273,13 @@ class Firewall:
             if self.foreign.obstacles is self._last_clean and not layout.routes_changed:
                 return []  # no nftables table and no route has changed
             found = await self._compare()
-            self._last_clean = self.foreign.obstacles if self.foreign.is_current and not found else None
+            # ``is_current`` is false if the tables of legacy iptables were locked, and could not be read.
+            is_clean = self.foreign.is_current and not found
+            self._last_clean = self.foreign.obstacles if is_clean else None
             return found
 
     def _must_reread(self, complete: bool) -> bool:
-        """Whether the tables may have changed since the last comparison.
-
-        A notification from nftables causes a ``complete`` comparison. Legacy iptables never sends one.
-        """
+        """Whether the tables or routes may have changed since the last comparison."""
         return complete or self._layout.routes_changed or legacy_iptables.in_use()
 
     async def _compare(self) -> list[Difference]:
@@ -284,8 +294,10 @@ class Firewall:
         elif has_other_routes:
             table = [self._needs_reload("was for other routes", expected=True)]
         elif missing.in_output_chain and not wanted.drops_output:
+            # Another firewall has begun to drop outgoing packets, so tulle's table must mark its own.
             table = [self._needs_reload("did not mark what an output chain drops", expected=True)]
         elif bool(self._accept_rules.accepted().egress_lists) != wanted.has_egress_list:
+            # Another firewall has begun or ceased to allow containers only some destinations.
             table = [self._needs_reload("was for another allowlist", expected=True)]
         # The accept rules come first. Reloading the table adds the missing ones too, so repairing them after
         # the reload would add them a second time.

@@ -16,7 +16,7 @@ from typing import NamedTuple
 
 from tulle.host.bpf.map import Codec, Layout, Map, fields, number
 from tulle.networks.host_advertisements import AddressBlock
-from tulle.networks.mac_address import SHARED, NetworkNumber, mac_bytes
+from tulle.networks.mac_address import NetworkNumber, mac_bytes
 
 
 class RuleState(IntEnum):
@@ -51,7 +51,7 @@ class AllowedAddress(NamedTuple):
     """A key of ``guarded``: an IPv4 address that the container at a veth may use.
 
     With ``ifindex`` 0, all containers of the network with the number ``network`` may use the address. With
-    any other index, ``network`` is 0.
+    any other index, ``network`` is 0, even on an isolated network.
     """
 
     ifindex: int
@@ -60,6 +60,7 @@ class AllowedAddress(NamedTuple):
 
 
 _ALL_VETHS = 0  # as ``AllowedAddress.ifindex``
+_NO_NETWORK = bytes(2)  # as ``AllowedAddress.network``, in the keys for a single veth
 
 GUARDS = Layout("guards", number("I", int), fields("6s2x4s4sI4x", Guard))
 GUARDED = Layout("guarded", fields("I2s2x4s", AllowedAddress), number("B", int))
@@ -76,10 +77,11 @@ class AntiSpoofingMaps:
         self._guarded = guarded
         self._owned = owned
         self._allowed = defaultdict[int, set[AllowedAddress]](set)
-        """A copy of ``guarded``, by veth. The key 0 has the addresses that whole networks share."""
+        """A copy of ``guarded``, by veth. ``_ALL_VETHS`` has the addresses that whole networks share."""
         for key in dict(guarded.items()):
             self._allowed[key.ifindex].add(key)
         self._rules = {ifindex: RuleState(guard.rules) for ifindex, guard in guards.items() if guard.rules}
+        """A copy of each veth's ``Guard.rules``. A missing veth has the state ``NONE``."""
         self.awaiting = {ifindex for ifindex, state in self._rules.items() if state is RuleState.AWAITED}
         """The veths whose rules are awaited."""
 
@@ -90,7 +92,8 @@ class AntiSpoofingMaps:
     def set_rules(self, ifindex: int, state: RuleState) -> None:
         """Set the rule state of a veth for which ``protect`` was called. Raises OSError.
 
-        Cached flows keep the old state. ``ContainerMaps.set_rule_state`` also invalidates them.
+        The eBPF programs cache their decision for each flow, so existing flows keep the old state. To change
+        those too, call ``ContainerMaps.set_rule_state`` instead.
         """
         guard = self._guards.get(ifindex)
         if guard is None:
@@ -110,7 +113,8 @@ class AntiSpoofingMaps:
         container.
         """
         present = self._allowed[ifindex].copy()
-        wanted = {AllowedAddress(ifindex, _network(SHARED), address.packed) for address in addresses}
+        wanted = {AllowedAddress(ifindex, _NO_NETWORK, address.packed) for address in addresses}
+        # Add first and remove last, so that the container's addresses are allowed under either guard.
         self._allow(wanted - present)
         address_and_mask = subnet.network_address.packed, subnet.netmask.packed
         self._guards.set(ifindex, Guard(mac_bytes(mac), *address_and_mask, self.rules_at(ifindex)))

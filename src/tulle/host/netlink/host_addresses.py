@@ -1,7 +1,13 @@
 """Reads the addresses of this host, and reports changes.
 
-Each address is reported with its ``Reach``: whether it is on the underlay, floating, on a container bridge,
-or on a tunnel.
+As in ``ipaddress``, an ``Interface`` is an address with its prefix length. A network interface is a link.
+
+Each address is reported with its ``Reach``. From the most useful to the least, an address is:
+
+- ``NETWORK``: on the underlay.
+- ``FLOATING``: on the underlay, but it may move to another host, as with keepalived.
+- ``INSIDE``: on loopback, or on a bridge for containers or VMs.
+- ``TUNNEL``: on a VPN or another tunnel.
 """
 
 import asyncio
@@ -59,7 +65,8 @@ class OwnAddresses:
             if not all(_is_link_local(Address.decode(Response(*message))) for message in messages(data)):
                 check.request()
 
-        with closing(Notifications(ROUTING, (ADDRESSES, IPV6_ADDRESSES), notified, check.request)):
+        groups = (ADDRESSES, IPV6_ADDRESSES)
+        with closing(Notifications(ROUTING, groups, take=notified, missed=check.request)):
             check.request()  # the addresses may have changed since ``read``
             await check.run(immediately=False)
 
@@ -105,28 +112,36 @@ def _read_addresses() -> _Found:
     with Rtnl() as rtnl:
         addresses = rtnl.dump(netlink.list_all_addresses())
     addresses = [address for address in addresses if not _is_link_local(address)]
-    usable = {(address.interface, address.link) for address in addresses}
+    with_ifindex = {(address.interface, address.link) for address in addresses}
     secondary = {
         address.interface for address in addresses if address.flags & _NEVER_A_SOURCE.get(address.family, 0)
     }
     leased = {address.interface for address in addresses if not address.flags & _NOT_LEASED}
-    return _Found(usable, [_source_address(family, ip) for family, ip in _INTERNET], secondary, leased)
+    sources = [_source_address(family, ip) for family, ip in _INTERNET]
+    return _Found(with_ifindex, sources, secondary, leased)
 
 
 def _in_order(found: _Found, bridge: str) -> Mapping[Interface, Reach]:
     """Classify the addresses by their ``Reach``, and sort them as ``own_addresses`` describes."""
     with Rtnl() as rtnl:
         links = {link.index: link for link in list_links(rtnl)}
-    own = [link.index for link in links.values() if link.name in (bridge, device_name(bridge))]
-    link_reach = reach_of_links(links, own)
-    assigned = [(address, index) for address, index in found.addresses if index in links and index not in own]
-    # A lower ``Reach`` is more useful. If several interfaces have an address, the dict keeps the last.
+    ours = [link.index for link in links.values() if link.name in (bridge, device_name(bridge))]
+    link_reach = reach_of_links(links, ours)
+    listed = links.keys() - ours  # tulle's bridge and WireGuard device are left out
+    assigned = [(address, index) for address, index in found.addresses if index in listed]
+
+    # An address gets the reach of its link. If several links have it, the dict keeps the most useful link,
+    # which has the lowest ``Reach``.
     least_useful_first = sorted(assigned, key=lambda pair: (link_reach[pair[1]], pair[1]), reverse=True)
     indexes = dict(least_useful_first)  # the ifindex of each address
     reach = {address: link_reach[index] for address, index in indexes.items()}
+
+    # Of the underlay addresses, some are floating.
     underlay = {address: index for address, index in indexes.items() if link_reach[index] is Reach.NETWORK}
     floating = floating_addresses(underlay, found.secondary, found.leased, found.sources)
     reach |= dict.fromkeys(floating, Reach.FLOATING)
+
+    # The source addresses for the internet come first in their family, unless they are floating.
     sources = {address for address in reach.keys() - floating if str(address.ip) in found.sources}
     in_order = sorted(
         reach, key=lambda address: (address.version, address not in sources, reach[address], address)

@@ -1,7 +1,8 @@
 """The open paths of the sleeve, with the indexes in which its packet loop looks them up, and their counters.
 
 A path is added when it is opened, and can receive from then on. It carries frames only while it has a
-*neighbour*, the short id of the host at its other end.
+*neighbour*, the short id of the host at its other end. A path to a tulle peer is a ``Native``; the others are
+paths to Weave Net peers.
 """
 
 from collections.abc import Callable

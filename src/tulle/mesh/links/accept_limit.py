@@ -14,8 +14,10 @@ from tulle.mesh.token_bucket import TokenBucket
 
 PER_SECOND = 20
 BURST = 20
-_FOR_RARE, _FOR_KNOWN = 2 * BURST, BURST
-"""The levels of the shared bucket below which only rare sources, and only known rare sources, get a token."""
+_RESERVED_FOR_RARE = 2 * BURST
+"""The last tokens of the shared bucket, which only rare sources get."""
+_RESERVED_FOR_KNOWN = BURST
+"""The last of those tokens, which only known rare sources get."""
 
 RARE_BURST = 10
 RARE_PER_SECOND = 1
@@ -30,18 +32,22 @@ class AcceptLimit:
     """The shared token bucket, and the rate of each *source*: an IPv4 address or an IPv6 /64 prefix."""
 
     def __init__(self) -> None:
-        self._all = TokenBucket(_FOR_RARE + BURST, PER_SECOND)
+        self._all = TokenBucket(_RESERVED_FOR_RARE + BURST, PER_SECOND)
         self._sources: dict[str, TokenBucket] = {}
 
     def take(self, source: str, is_known: Callable[[], bool], mono: float) -> bool:
-        """Whether this source may connect now. If so, it takes a token. ``is_known``: it is a cluster
-        host."""
+        """Whether this source may connect now. If so, it takes a token.
+
+        ``is_known`` returns whether the source is a host of the cluster. ``mono`` is the monotonic time.
+        """
         source_bucket = self._sources.get(source) or TokenBucket(RARE_BURST, RARE_PER_SECOND)
-        if not self._has_more_than(_FOR_RARE, mono):
+        if not self._has_more_than(_RESERVED_FOR_RARE, mono):
             is_rare = source_bucket.ready_at(mono) <= mono  # its own bucket has a token now
-            if not is_rare or not self._has_more_than(0, mono):
+            if not is_rare:
                 return False
-            if not self._has_more_than(_FOR_KNOWN, mono) and not is_known():
+            if not self._has_more_than(0, mono):  # the shared bucket is empty
+                return False
+            if not self._has_more_than(_RESERVED_FOR_KNOWN, mono) and not is_known():
                 return False
         self._all.take(mono)
         source_bucket.take(mono)

@@ -1,5 +1,8 @@
 """The bookkeeping of ``dissemination`` about the current description of each peer in the topology.
 
+A *description* is a peer's versioned part of the topology, with its links. In both classes, ``name`` is the
+peer that is described, and ``neighbour`` or ``sender`` is a peer with which descriptions are exchanged.
+
 ``Receipts`` remembers which neighbours already have a description, so that they do not get it again.
 ``DescriptionSources`` remembers from which neighbour and when it came.
 """
@@ -15,6 +18,8 @@ from tulle.mesh.peername import PeerName
 class Receipts:
     """Which neighbours have each description. A set of neighbours is a bit mask, so hundreds of peers and
     neighbours take only kilobytes.
+
+    A ``neighbour`` that is None or unknown has no bit, so it never counts as having a description.
     """
 
     def __init__(self) -> None:

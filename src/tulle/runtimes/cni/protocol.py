@@ -3,8 +3,10 @@
 The plugin executable forwards its environment and standard input to the daemon, where ``Cni.call`` handles
 them. The plugin prints the response on its standard output.
 
-DEL and GC identify an endpoint by its *place*, a pair: its attachment, which is the container id plus
-``Cni._copy_suffix``, and its interface name.
+DEL and GC identify an endpoint by its *place*: the pair of its attachment and its interface name. The
+attachment is normally the container id. But a user can copy tulle's CNI configuration under another name, and
+DEL and GC must affect only the endpoints of their own configuration. So the attachments of such a copy have a
+*copy suffix*: they are ``CONTAINER-ID@HASH``, with a hash of the copy's name.
 """
 
 import os
@@ -28,11 +30,16 @@ from tulle.runtimes.cni.nomad import allocation_of
 from tulle.runtimes.connecting import Connecting
 from tulle.runtimes.engine_files import copy_suffix, second_name
 
-WRONG_VERSION, WRONG_ENVIRONMENT, UNREADABLE, WRONG_CONFIGURATION, TRY_AGAIN = 1, 4, 6, 7, 11
+# Error codes of CNI
+WRONG_VERSION = 1
+WRONG_ENVIRONMENT = 4
+UNREADABLE = 6
+WRONG_CONFIGURATION = 7
+TRY_AGAIN = 11
 NOT_AVAILABLE = 50
-"""Error codes of CNI."""
-FAILED, MISSING = 100, 101
-"""Error codes of this plugin: the request failed; CHECK found a difference."""
+# Error codes of this plugin
+FAILED = 100
+MISSING = 101  # CHECK has found a difference
 
 PIN_REQUEST = Path("/run/tulle/pin-namespaces")
 """A daemon that runs in a container sees only the network namespaces in /run/netns, and creates this file to
@@ -59,8 +66,10 @@ class Attachment(msgspec.Struct):
 class Configuration(msgspec.Struct):
     """The plugin's configuration, which the runtime passes on standard input.
 
-    ``network``: the name of an isolated network; None for the shared network. ``allow``: the allow rules for
-    its containers. ``portmap``: False if no plugin in the chain maps ports.
+    - ``name``: the name of the configuration, under which the runtime knows the network.
+    - ``network``: the name of an isolated network; None for the shared network.
+    - ``allow``: the allow rules for its containers; None if it sets no rules, and "" to deny everything.
+    - ``portmap``: False if no plugin in the chain maps ports.
 
     ``keys``: all keys of the configuration, which ``parse`` lists so that typos can be found. A
     ``_RESTRICTION`` with the value false is harmless, and is not listed.
@@ -86,7 +95,11 @@ class CniError(Exception):
 
 
 class Cni:
-    """``shared`` is the name of the shared network in CNI. ``has_pods``: this host is a Kubernetes node."""
+    """Executes the CNI commands ADD, DEL, CHECK, GC and STATUS, by calls to ``connecting``.
+
+    ``shared`` is the name of the shared network in CNI. ``has_pods``: this host is a Kubernetes node. Only
+    there does tulle apply bandwidth limits.
+    """
 
     def __init__(self, connecting: Connecting, shared: str, has_pods: bool = False) -> None:
         self._has_pods = has_pods
@@ -162,9 +175,9 @@ class Cni:
         await self._connecting.disconnect_if(CNI, config.network, is_garbage)
 
     def _copy_suffix(self, config: Configuration) -> str:
-        """A suffix for the container id if a user has copied tulle's configuration under another name.
+        """The copy suffix of this configuration; "" if it is tulle's own.
 
-        DEL and GC then affect only the containers of that configuration. "" for tulle's own configuration.
+        tulle names its configuration after the network: ``shop``, or ``shop.tulle`` if ``shop`` is taken.
         """
         name = config.network or self._shared
         if config.name in (name, second_name(name, self._shared)):
@@ -181,9 +194,10 @@ class Cni:
             raise CniError(MISSING, f"the interface {interface} is gone: {error.strerror}") from None
         if missing := [address for address in endpoint.addresses if address not in inside]:
             raise CniError(MISSING, f"the container lacks its address {missing[0]}")
-        previous = {str(entry.get("address")) for entry in (config.previous or {}).get("ips", [])}
-        if previous and not previous & set(map(str, endpoint.addresses)):
-            raise CniError(MISSING, f"the container has {endpoint.addresses[0]}, not {min(previous)}")
+        # For CHECK, ``previous`` is the result of ADD, as the runtime has cached it.
+        expected = {str(entry.get("address")) for entry in (config.previous or {}).get("ips", [])}
+        if expected and not expected & set(map(str, endpoint.addresses)):
+            raise CniError(MISSING, f"the container has {endpoint.addresses[0]}, not {min(expected)}")
 
 
 def visible_namespace(environment: Mapping[str, str]) -> str:
@@ -194,7 +208,11 @@ def visible_namespace(environment: Mapping[str, str]) -> str:
 
 
 def connect_request(environment: Mapping[str, str], config: Configuration) -> ConnectRequest:
-    """The container that ADD describes. Raises CniError."""
+    """The container that ADD describes. Raises CniError.
+
+    A fixed IP or MAC address can be in three places. The first one applies: ``runtimeConfig``, the
+    configuration's ``args``, and the variable ``CNI_ARGS`` (``KEY=VALUE;KEY=VALUE``).
+    """
     pairs = [argument.partition("=") for argument in environment.get("CNI_ARGS", "").split(";")]
     _refuse_near_misses(config.keys, [key for key, _, _ in pairs])
     # Empty arguments are ignored, except TULLE_ALLOW: empty rules, as from an unset variable, deny all.
@@ -204,7 +222,7 @@ def connect_request(environment: Mapping[str, str], config: Configuration) -> Co
     aliases = config.runtime.aliases_on(config.name)
     is_id = _LOOKS_LIKE_ID.match(name) and name in ident  # a container id is not registered as a DNS name
     names = aliases if is_id else [name, *aliases]
-    if (allocation := allocation_of(given, ident)) is not None:
+    if (allocation := allocation_of(given, ident)) is not None:  # Nomad's term for an instance of a group
         names += allocation.names
     return ConnectRequest(
         container=parse_container(visible_namespace(environment)),
@@ -235,11 +253,12 @@ def _refuse_near_misses(keys: Sequence[str], arguments: Sequence[str]) -> None:
     if key := next(filter(_RESTRICTION.fullmatch, [*keys, *arguments]), ""):
         remedy = "use a network from `tulle network create` with --default-deny or --internal"
         raise CniError(WRONG_CONFIGURATION, f"there is no setting {key!r}; {remedy}")
+    # For each key that resembles a setting, the setting that was probably meant.
     meant = {key: "network" for key in keys if get_close_matches(key.lower(), _NETWORK_KEYS, cutoff=0.85)}
     meant |= {key: "allow" for key in keys if is_like_allow(key)}
     meant |= {key: "TULLE_ALLOW" for key in arguments if resembles_allow(key) or key.lower() == "allow"}
     for key, known in meant.items():
-        if key != known:
+        if key != known:  # a correct key resembles its setting too
             raise CniError(WRONG_CONFIGURATION, f"there is no setting {key[:60]!r}; did you mean {known!r}?")
 
 
@@ -249,10 +268,11 @@ def result(
     """The result of ADD, added to the result of earlier plugins in the chain. ``gateways``: by IP version."""
     before = config.previous or {}
     earlier_interfaces = before.get("interfaces", [])
-    made = [{"name": endpoint.interface, "mac": endpoint.mac, "sandbox": namespace}, {"name": endpoint.veth}]
+    inside = {"name": endpoint.interface, "mac": endpoint.mac, "sandbox": namespace}
+    host_side = {"name": endpoint.veth}
     ips, routes = [], {}
     for address in endpoint.all_addresses:
-        ip = {"address": str(address), "interface": len(earlier_interfaces)}  # the index of ``made[0]``
+        ip = {"address": str(address), "interface": len(earlier_interfaces)}  # the index of ``inside``
         if config.version.startswith("0."):
             ip["version"] = str(address.version)
         if address.version in gateways and not endpoint.network.internal:
@@ -262,15 +282,16 @@ def result(
     return {
         **before,
         "cniVersion": config.version,
-        "interfaces": [*earlier_interfaces, *made],
+        "interfaces": [*earlier_interfaces, inside, host_side],
         "ips": [*before.get("ips", []), *ips],
         "routes": [*before.get("routes", []), *routes.values()],
     }
 
 
 def _copy_suffix_in(attachment: str) -> str:
-    _, mark, name = attachment.partition(COPY)
-    return mark + name
+    """The ``@HASH`` at the end of an attachment; "" if it has none."""
+    _, separator, digest = attachment.partition(COPY)
+    return separator + digest
 
 
 def parse(text: bytes) -> Configuration:

@@ -4,7 +4,7 @@ The check counts packets before and after the other firewalls' chains. ``checkpo
 tables with the counters, this module writes and reads them, and ``outcome`` finds losses in the counts.
 
 The tables slow every packet. So they are removed when the daemon stops, and the check *pauses* when the host
-is busy and no traffic is being lost.
+is busy and no traffic is being lost. ``outcome`` decides that: its ``is_counting`` is false during a pause.
 """
 
 import asyncio
@@ -34,9 +34,9 @@ class FirewallCheck:
 
     def __init__(self, own_tables: OwnTables) -> None:
         self.outcome, self._own_tables = Outcome(), own_tables
-        self._written: list[OwnedTable] = []
+        self._written: list[OwnedTable] = []  # one for each IP version; empty during a pause
         self._lock = asyncio.Lock()
-        self._gateway: Gateway | None = None
+        self._gateway: Gateway | None = None  # None before ``start`` and after ``stop``
         self._networks: _Networks | None = None  # for which the tables were last written
 
     def start(self, gateway: Gateway) -> None:
@@ -55,13 +55,14 @@ class FirewallCheck:
         async with self._lock:
             if self._gateway is None:
                 return {}
-            if networks != self._networks:
+            has_new_networks = networks != self._networks
+            if has_new_networks:
                 self.resume()
             counts, all_packets = await asyncio.to_thread(lambda: (self._read(), _all_packets()))
             self.outcome.record(counts, other_rules, asyncio.get_running_loop().time(), all_packets)
             if not self.outcome.is_counting:
                 await asyncio.to_thread(self._remove)
-            elif networks != self._networks or not counts:
+            elif has_new_networks or not counts:  # without counts, the tables are missing or damaged
                 await asyncio.to_thread(self._write, self._gateway, networks)
                 counts = await asyncio.to_thread(self._read)
                 self.outcome.counters_reset()

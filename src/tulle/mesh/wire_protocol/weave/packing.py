@@ -1,8 +1,11 @@
 """Compresses messages between tulle peers (deflate, RFC 1951).
 
-Each direction of a connection is one stream, so a new version of a recently sent description is short. Every
-message ends with a sync flush, whose four constant bytes are omitted (as in RFC 7692), so it can be
-decompressed immediately.
+Each direction of a connection is one stream. So a message is short if it resembles a recent one, as with a
+new version of a peer's description in the topology. Every message ends with a sync flush, so it can be
+decompressed immediately. The four constant bytes of that flush are omitted, as in RFC 7692.
+
+The first byte of a message is its *tag*, which tells its kind. A compressed message is the tag ``PACKED``,
+followed by the compressed original with its own tag.
 
 Only the messages of gossip channels may be compressed. Their decompressed size counts towards the sender's
 rate limit, which other messages lack. Encrypted connections are not compressed, because the length of a
@@ -27,8 +30,8 @@ MIN_SIZE, MAX_SIZE = 128, 1 << 20
 _PACKABLE = frozenset((GOSSIP, UNICAST, BROADCAST))
 _TAIL = b"\x00\x00\xff\xff"
 _LEVEL, _WINDOW, _MEMORY = 3, -13, 6
-"""zlib's settings (-13: no header). They are chosen to take only about 80 kB per connection, because there
-may be 200 connections."""
+"""zlib's settings. The window has 2**13 bytes, and its minus sign omits zlib's header. They are chosen to
+take only about 80 kB per connection, because there may be 200 connections."""
 
 
 class Packer:
@@ -38,7 +41,7 @@ class Packer:
         self._stream = zlib.compressobj(_LEVEL, zlib.DEFLATED, _WINDOW, _MEMORY)
 
     def pack(self, body: bytes) -> bytes:
-        """Compress a message. It must be sent, or the next ones cannot be decompressed."""
+        """Compress a message if it qualifies. It must be sent, or the next ones cannot be decompressed."""
         if not MIN_SIZE <= len(body) <= MAX_SIZE or body[0] not in _PACKABLE:
             return body
         packed = self._stream.compress(body) + self._stream.flush(zlib.Z_SYNC_FLUSH)

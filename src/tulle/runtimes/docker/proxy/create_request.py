@@ -1,5 +1,9 @@
 """Rewrites the proxy's container creation requests: mounts the wait helper, and puts it before the entry
 point. The helper (wait.c) delays the container's command until tulle has attached the container.
+
+``asked`` is the body that the client has sent, and ``body`` the changed copy. The functions from
+``json_fields`` ignore the case of a field's name, as Docker does. For a missing field, ``text`` returns "",
+``words`` returns None instead of a list, and ``part`` adds an empty object to the body and returns it.
 """
 
 import copy
@@ -27,10 +31,12 @@ network, or has no network namespace of its own."""
 
 @dataclass(frozen=True, slots=True)
 class JoinOptions:
-    """How containers are attached. ``directory`` has the wait helper; ``search`` are the host's search
-    domains.
+    """How containers are attached.
 
-    ``own_users``: containers have a user namespace, in which the kernel refuses to set a domain name.
+    - ``directory``: the directory on the host that has the wait helper.
+    - ``search``: the host's search domains.
+    - ``own_users``: Docker runs with ``--userns-remap``. Containers then have a user namespace, in which the
+      kernel refuses to set a domain name.
     """
 
     options: ProxyOptions
@@ -77,14 +83,14 @@ def rewritten(asked: Json, image: Mapping[str, object], name: str, joining: Join
     body = copy.deepcopy(asked)
     image_config = dict(image)
     environment = [*(words(image_config, "Env") or ()), *(words(body, "Env") or ())]
-    host = part(body, "HostConfig")
-    mode = text(host, "NetworkMode")
+    host_config = part(body, "HostConfig")
+    mode = text(host_config, "NetworkMode")
     if addresses_wanted(environment, mode, joining.options.no_default_ipalloc) is None:
         return None
     if not _put_helper_first(body, image_config):
         return None
     _set_hostname(body, name, joining)
-    _add_mount_and_dns(host, joining, _own_domain(body))
+    _add_mount_and_dns(host_config, joining, _own_domain(body))
     return body
 
 
@@ -94,19 +100,21 @@ def rewritten_host_config(asked: Json, joining: JoinOptions) -> Json:
     That HostConfig replaces the one from the create request, and would otherwise undo the proxy's changes.
     """
     body = copy.deepcopy(asked)
-    inner = key_of(body, "HostConfig") in body  # the engine accepts both forms
-    _add_mount_and_dns(part(body, "HostConfig") if inner else body, joining)
+    is_nested = key_of(body, "HostConfig") in body  # otherwise the body itself is the HostConfig
+    _add_mount_and_dns(part(body, "HostConfig") if is_nested else body, joining)
     return body
 
 
 def rewritten_commit(asked: Json | None, container: Json) -> Json:
     """The configuration for an image that is created from a container: its command without the helper.
 
-    ``asked`` is the configuration from the client, ``container`` the container's configuration.
+    ``asked`` is the configuration from the client, if it has sent one. ``container`` is the container's
+    configuration, whose entry point begins with the helper. An entry point from the client stays unchanged.
     """
     body = copy.deepcopy(container if asked is None else asked)
     if asked is None or not words(body, "Entrypoint"):
-        put(body, "Entrypoint", (words(container, "Entrypoint") or [])[1:])
+        without_helper = (words(container, "Entrypoint") or [])[1:]
+        put(body, "Entrypoint", without_helper)
         put(body, "Cmd", words(body, "Cmd") or words(container, "Cmd") or [])
     return body
 
@@ -114,13 +122,16 @@ def rewritten_commit(asked: Json | None, container: Json) -> Json:
 def _put_helper_first(body: Json, image: Json) -> bool:
     """Put the helper before the container's entry point and command.
 
+    The request gets an entry point, and the engine ignores the image's entry point and command for such a
+    request. So this first fills them in, as the engine would have done.
+
     Returns False if the container has neither. The engine then reports that error.
     """
     entrypoint, command = words(body, "Entrypoint"), words(body, "Cmd")
-    if not entrypoint:  # the engine uses the image's values only without an entry point
+    if not entrypoint:
         if not command:
             command = words(image, "Cmd")
-        if entrypoint is None:
+        if entrypoint is None:  # an empty list overrides the image's entry point
             entrypoint = words(image, "Entrypoint")
     if entrypoint == [""]:  # `--entrypoint ""` removes the image's entry point
         entrypoint = []
@@ -140,20 +151,20 @@ def _own_domain(body: Json) -> str:
     return full.partition(".")[2].strip(".")
 
 
-def _add_mount_and_dns(host: Json, joining: JoinOptions, own_domain: str = "") -> None:
+def _add_mount_and_dns(host_config: Json, joining: JoinOptions, own_domain: str = "") -> None:
     """Mount the helper and set the DNS server. The container's own domain is searched first."""
-    binds = [bind for bind in words(host, "Binds") or () if f":{INSIDE}" not in bind]
+    binds = [bind for bind in words(host_config, "Binds") or () if f":{INSIDE}" not in bind]
     # Under SELinux, "z" labels the directory so that all containers may execute the helper.
-    put(host, "Binds", [*binds, f"{joining.directory}:{INSIDE}:ro,z"])
+    put(host_config, "Binds", [*binds, f"{joining.directory}:{INSIDE}:ro,z"])
     resolver = joining.resolver
     if resolver is None:
         return
     address = str(resolver.address)
-    others = [server for server in words(host, "Dns") or () if server != address]
-    put(host, "Dns", [address, *others])
-    if not words(host, "DnsSearch"):
+    others = [server for server in words(host_config, "Dns") or () if server != address]
+    put(host_config, "Dns", [address, *others])
+    if not words(host_config, "DnsSearch"):
         domains = [own_domain, resolver.domain.rstrip("."), *joining.search]
-        put(host, "DnsSearch", list(dict.fromkeys(filter(None, domains))))
+        put(host_config, "DnsSearch", list(dict.fromkeys(filter(None, domains))))
 
 
 def _set_hostname(body: Json, name: str, joining: JoinOptions) -> None:

@@ -3,6 +3,10 @@
 Each message is a length, a signed type number and a body. With the number -n, the body is the definition of
 type n. With the number n, the body is a value of type n. Numbers below ``LOWEST_ID`` are built-in types,
 which need no definition.
+
+A ``kind`` is the schema that the caller expects, and a ``Sent`` is a type as the sender has defined it.
+``reader`` compiles the two into a ``Read``: a function that takes bytes and an offset (``at``), and returns a
+value and the next offset. Reading past the end raises IndexError.
 """
 
 from functools import lru_cache
@@ -36,8 +40,9 @@ class Encoded(NamedTuple):
         try:
             number, at = read_int(self.message, 0)
             definitions = self.definitions if number >= LOWEST_ID else ()
-            read = _top_level_reader(plain(kind), number, definitions)
-            value, at = read(Measured.of(self.message), at)
+            read = _top_level_reader(plain(kind), number, definitions)  # ``plain`` removes an Optional
+            limited = Measured.of(self.message)  # limits the elements of slices and maps by the message size
+            value, at = read(limited, at)
         except IndexError:
             raise BadMessage(_TRUNCATED) from None
         if at != len(self.message):
@@ -70,7 +75,8 @@ class Decoder:
                 if self._at > len(self._data):
                     raise BadMessage(_TRUNCATED)
                 message = self._data[start : self._at]
-                if read_int(message, 0)[0] > 0:
+                number, _ = read_int(message, 0)
+                if number > 0:
                     return Encoded(self._definitions, message)
                 self._add_definition(message)
         except IndexError:
@@ -123,7 +129,7 @@ def _top_level_reader(kind: Plain, number: int, definitions: tuple[bytes, ...]) 
 
 
 def _wire_reader() -> Read:
-    """Type definitions are themselves gob values, of a struct type that both ends know."""
+    """Type definitions are themselves gob values, of the struct type ``WIRE``, which both ends know."""
     number, sent = known_to_both()
     return reader(WIRE, number, sent)
 

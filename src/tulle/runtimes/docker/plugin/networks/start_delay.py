@@ -8,6 +8,15 @@ takes the lease as soon as the container's directory appears. The file depends o
   daemon/container_operations.go). A new container lacks it, so tulle creates it.
 - Earlier engines write that too late. But to mount the container, they read the file ``lower`` of its layer
   (``Get`` in moby's daemon/graphdriver/overlay2/overlay.go). They also mount it once while they create it.
+
+A lease (``file_leases``) takes these steps:
+
+1. ``_lease`` takes it.
+2. Docker opens the file and blocks. The kernel signals this process, and ``serve_waiting`` finds the lease.
+3. ``_serve`` calls ``before_start``, in which ``ipam_change`` gives the networks tulle's IPAM driver.
+4. ``_release`` closes the descriptor, and Docker continues. That happens after ``MAX_DELAY`` at the latest.
+
+On earlier engines, step 2 may be the mount during the creation, so a new container gets a second lease.
 """
 
 import asyncio
@@ -48,13 +57,13 @@ class StartDelay:
         self._watch: DirectoryWatch | None = None
         self._leases: dict[str, int] = {}  # descriptors, by container ID
         self._waiting: set[str] = set()  # the containers for which ``before_start`` is running
-        self._unmounted: set[str] = set()  # the new containers whose creation may still read ``lower``
+        self._in_creation: set[str] = set()  # the new containers whose creation may still read ``lower``
         self._tasks = Tasks()
 
     def begin(self, engine: Info, stopped: Iterable[str] = ()) -> None:
         """Delay the first start of each new container, and the next start of the ``stopped`` containers."""
         if not engine.is_at_least(28) and engine.driver != "overlay2":
-            return
+            return  # neither of the two files can delay this engine
         if self._watch is None:
             self._root, self._uses_layers = Path(engine.docker_root_dir), not engine.is_at_least(28)
             try:
@@ -84,7 +93,7 @@ class StartDelay:
         self._follow_directory()
         if container_id not in self._leases:
             return False
-        try:  # a start that was quicker than the lease has mounted the container
+        try:  # ``merged`` is the container's mount point. If it exists, the start was quicker than the lease
             return not (self._uses_layers and path_exists(self._layer(container_id) / "merged"))
         except OSError:  # it is being removed
             return False
@@ -94,7 +103,7 @@ class StartDelay:
         for container_id, is_new in self._watch.changes() if self._watch is not None else ():
             if is_new:
                 if self._lease(container_id, is_new=True) and self._uses_layers:
-                    self._unmounted.add(container_id)
+                    self._in_creation.add(container_id)
             elif container_id not in self._waiting:
                 self._release(container_id)
 
@@ -102,7 +111,10 @@ class StartDelay:
         return Path(layer_directory(str(self._root), container_id))
 
     def _lease(self, container_id: str, is_new: bool = False) -> bool:
-        """Lease the file that the container's start opens. Returns False after an error."""
+        """Lease the file that the container's start opens, unless it is leased or ``end`` was called.
+
+        Returns False only after an error, for example because Docker has the file open.
+        """
         if container_id in self._leases or self._watch is None:
             return True
         try:
@@ -118,11 +130,12 @@ class StartDelay:
         return True
 
     def _release(self, container_id: str) -> None:
-        self._unmounted.discard(container_id)
+        self._in_creation.discard(container_id)
         if container_id in self._leases:
             os.close(self._leases.pop(container_id))
 
     def serve_waiting(self) -> None:
+        """Begin to serve each container whose file Docker waits for. The signal does not say which."""
         for container_id in self._leases.keys() - self._waiting:
             if file_leases.is_awaited(self._leases[container_id]):
                 self._waiting.add(container_id)
@@ -130,15 +143,15 @@ class StartDelay:
 
     async def _serve(self, container_id: str) -> None:
         """Call ``before_start`` while Docker waits for the leased file, and then let Docker continue."""
-        may_be_creation = container_id in self._unmounted
-        limit = asyncio.get_running_loop().call_later(MAX_DELAY, self._release, container_id)
+        may_be_creation = container_id in self._in_creation
+        time_limit = asyncio.get_running_loop().call_later(MAX_DELAY, self._release, container_id)
         try:
             await self._before_start(container_id)
         except UserError as error:
             log.info("%s starts on its networks as they are: %s", container_id[:12], error)
         finally:
-            limit.cancel()
+            time_limit.cancel()
             self._waiting.remove(container_id)
             self._release(container_id)
-        if may_be_creation:  # Docker has opened the file to create the container, so delay its start too
+        if may_be_creation:  # the start may still follow, so lease the file again once Docker has closed it
             await wait_until(lambda: self._lease(container_id), READ_TIME, PAUSE)

@@ -1,9 +1,14 @@
 """Makes Docker fail immediately, and not after 15 seconds, if the driver's socket does not exist.
 
-At boot, Docker looks for the driver of each network and container, first by its socket and then by this file.
-The file describes a driver whose address is the explanation for users. It has no protocol, so Docker does not
-try to connect, and prints it in its error message (``LocalRegistry.Plugin`` and ``readPluginInfo`` in moby
-28's pkg/plugins/discovery.go).
+At boot, Docker looks for the driver of each network and container, first by its socket and then by a file in
+/etc/docker/plugins. This module writes such a file, with a message for users in place of the address::
+
+    {"Name": "tulle", "Addr": ": tulle is not running on this host; start it with ..."}
+
+That address has no protocol before the colon. So Docker does not try to connect, and prints the address in
+its error message (``LocalRegistry.Plugin`` and ``readPluginInfo`` in moby 28's pkg/plugins/discovery.go).
+
+The driver is called ``tulle``, and ``plugin_name`` is its second name. Each name can have a file.
 """
 
 import json
@@ -28,7 +33,7 @@ def write(driver: str, directory: Path = DIRECTORY) -> None:
     try:
         # An empty file has nothing to keep, and a full disk may have left it.
         is_foreign = path_exists(path) and path.stat().st_size > 0 and not _is_ours(path)
-        if path_exists(path.with_suffix(".spec")):
+        if path_exists(path.with_suffix(".spec")):  # Docker's other format, which tulle never writes
             _remove(path)
         elif not is_foreign:
             directory.mkdir(parents=True, exist_ok=True)
@@ -38,7 +43,7 @@ def write(driver: str, directory: Path = DIRECTORY) -> None:
 
 
 def exists(plugin_name: str, directory: Path = DIRECTORY) -> bool:
-    """Whether tulle has written a file. After a daemon has stopped, that means that Docker has networks."""
+    """Whether a file of tulle exists. A stopping daemon leaves it only if Docker still has tulle networks."""
     return any(_is_ours(directory / f"{driver}.json") for driver in driver_names(plugin_name))
 
 
