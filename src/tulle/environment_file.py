@@ -18,7 +18,7 @@ _COMMENT = re.compile(rb"(?:\xef\xbb\xbf)?[#;](?:\\.|[^\r\n])*", re.DOTALL)
 """Before systemd 254, a backslash at the end of a comment continues the comment on the next line."""
 _REST_OF_LINE = re.compile(rb"[^\r\n]*")
 _SPACE, _LINE_ENDS = b" \t\r\n", b"\r\n"
-_ESCAPED_IN_QUOTES = re.compile(rb'\\(["\\`$]|(\n))')
+_ESCAPED_IN_QUOTES = re.compile(rb'\\(["\\`$]|(\n))')  # before other characters, the backslash stays
 _NEXT_ASSIGNMENT = re.compile(rb"\n\s*(export\s+)?[A-Za-z_]\w*=")
 
 
@@ -48,7 +48,7 @@ class IgnoredLine(NamedTuple):
 
 def parse(data: bytes) -> Iterator[Assignment | IgnoredLine]:
     """Everything in the file except ordinary comments and empty lines."""
-    at, start, line = 0, 0, 1
+    at, start, line = 0, 0, 1  # ``start`` and ``line``: where the latest entry or white space began
     while at < len(data):
         line += data.count(b"\n", start, at)
         start = at
@@ -87,7 +87,8 @@ def with_variable(data: bytes, name: str, value: str | None) -> bytes:
             rest = rest.removeprefix(b"\r").removeprefix(b"\n")
         else:
             done += line
-    if done or value is None:
+    must_append = value is not None and not done  # ``done`` is empty if no assignment was replaced
+    if not must_append:
         return done + rest
     return data + (b"\n" if data and not data.endswith(b"\n") else b"") + line + b"\n"
 
@@ -104,7 +105,7 @@ def _assignment(data: bytes, line: int, name: re.Match[bytes]) -> Assignment:
     Inside the unquoted part, quotation marks are ordinary characters.
     """
     key, at = name[0][:-1].strip(_SPACE), name.end()
-    value, problem = b"", ""
+    value = b""
     while (quoted := _QUOTED.match(data, at)) is not None:
         single, closed_single, double, closed_double = quoted.groups()
         value += single if single is not None else _ESCAPED_IN_QUOTES.sub(_unescaped, double)
@@ -116,10 +117,21 @@ def _assignment(data: bytes, line: int, name: re.Match[bytes]) -> Assignment:
         at += 1
     plain = _UNQUOTED.match(data, at)
     assert plain is not None
-    if re.search(rb"(\A|[ \t])#", plain[0]):
+    unquoted, problem = _unquoted_part(plain[0])
+    return Assignment(line, name.start(), plain.end(), key, value + unquoted, problem)
+
+
+def _unquoted_part(text: bytes) -> tuple[bytes, str]:
+    """The value of an unquoted text, and its ``Assignment.problem``.
+
+    A backslash escapes the next character. Trailing spaces are dropped, unless they are escaped or a
+    backslash follows.
+    """
+    value, problem = b"", ""
+    if re.search(rb"(\A|[ \t])#", text):
         problem = "a comment needs a line of its own; for a value with #, use quotation marks"
-    kept = len(value)  # the final length of the value: trailing spaces are dropped, unless quoted or escaped
-    for match in _CHARACTER.finditer(plain[0]):
+    kept = 0  # the length of ``value`` without the trailing spaces to drop
+    for match in _CHARACTER.finditer(text):
         escaped, char = match.groups()
         if escaped is not None and escaped in _LINE_ENDS:  # a continued line, or b"" at the end of the file
             kept = len(value)
@@ -129,7 +141,7 @@ def _assignment(data: bytes, line: int, name: re.Match[bytes]) -> Assignment:
             kept = len(value)
         if escaped is not None and escaped.isalnum():
             problem = "systemd removes the backslash; put the value between single quotation marks"
-    return Assignment(line, name.start(), plain.end(), key, value[:kept], problem)
+    return value[:kept], problem
 
 
 def _unescaped(found: re.Match[bytes]) -> bytes:

@@ -67,9 +67,13 @@ class UnusedRing:
     # --- step 1: the handshake
 
     def required_settings(self) -> tuple[RequiredSetting, ...]:
-        """What this host announces and checks in a handshake."""
-        use = RequiredSetting(USE_FEATURE, self._use().value, "", self._accept_any_use)
-        return *required_settings(self._owned.ring, self._agree_on_winner), use
+        """What this host announces and checks in a handshake.
+
+        The handshake calls a setting's ``negotiate`` only if the peer has another value: another ``Use``, or
+        another seed digest. Its result says whether to accept the peer anyway.
+        """
+        use = RequiredSetting(USE_FEATURE, self._use().value, complaint="", negotiate=self._accept_any_use)
+        return *required_settings(self._owned.ring, negotiate=self._agree_on_winner), use
 
     def _accept_any_use(self, peer: PeerName, features: Mapping[str, str]) -> bool:
         """Hosts need not share a ``Use``. This only records the owners that have lost their ring."""
@@ -80,7 +84,7 @@ class UnusedRing:
     def _agree_on_winner(self, peer: PeerName, features: Mapping[str, str]) -> bool:
         """Record which ring will yield. Returns False if neither can, so that the link is refused."""
         their_digest, their_use = features[BOOTSTRAP_FEATURE], features.get(USE_FEATURE)
-        if their_use is None:
+        if their_use is None:  # the peer cannot merge
             return False
         if self._ours_ranks_below(their_digest, theirs_is_used=their_use == Use.USED):
             # Only an UNUSED host may yield first. But any host may follow an owner that has yielded. An owner
@@ -89,9 +93,10 @@ class UnusedRing:
                 return False
             self._accepted_digests.append(their_digest)
             return True
+        # Our ring does not yield, so theirs must. That takes a host that may be the first to yield: this
+        # peer, or an earlier peer with the same ring. If both rings are used, neither yields.
         if their_use == Use.UNUSED and their_digest not in self._yielding_digests:
             self._yielding_digests.append(their_digest)
-        # Their ring is expected to yield if this peer, or an earlier one with the same ring, could be first.
         return their_use != Use.USED and their_digest in self._yielding_digests
 
     # --- step 2: gossip with a ring of other seeds
@@ -115,8 +120,9 @@ class UnusedRing:
         """Replace our ring with ``theirs``."""
         ours = self._owned.ring
         self._owned.adopt(theirs)
+        # If we return to a ring that we had given up, the sender may not know all ranges that we gave away.
         for former in self._former_rings:
-            if former.seeds == theirs.seeds:  # the sender may not know of all ranges that we gave away
+            if former.seeds == theirs.seeds:
                 self._owned.merge(former)
         self._former_rings.append(ours)
         self._yielding_digests.append(seed_digest(ours))
@@ -141,6 +147,7 @@ class UnusedRing:
         return not self._is_used() and (theirs_is_used or their_digest < seed_digest(self._owned.ring))
 
     def _is_used(self) -> bool:
+        """Whether the ring's free counts show an allocation, or this host has one that they may not show."""
         owned = self._owned
         return not owned.ring.is_unused or any(
             address in owned.allocation_range for address in owned.allocations
@@ -151,8 +158,6 @@ class UnusedRing:
             return Use.NO_RING
         if self._is_used():
             return Use.USED
-        all_can_follow = self._owned.ring.owners <= {
-            self._owned.me,
-            *self._peers.neighbours_with(USE_FEATURE),
-        }
+        able_to_follow = {self._owned.me, *self._peers.neighbours_with(USE_FEATURE)}
+        all_can_follow = self._owned.ring.owners <= able_to_follow
         return Use.UNUSED if all_can_follow and not self._owned.has_isolated_networks else Use.UNKNOWN

@@ -86,7 +86,10 @@ def sign(key: HostKey, kind: int, slot: bytes, version: int, body: bytes) -> Sta
 
 
 def encode(statements: Iterable[Statement]) -> list[bytes]:
-    """Encode statements to messages: a format byte, then a MessagePack array of arrays."""
+    """Encode statements to messages: a format byte, then a MessagePack array of arrays.
+
+    A message has up to about ``_MESSAGE_SIZE`` bytes. A larger statement gets a message of its own.
+    """
     pieces: list[list[Statement]] = []
     room = 0
     for statement in statements:
@@ -133,8 +136,9 @@ class Statements:
         return old is None or statement.order > old.order
 
     def quota_used(self, statement: Statement) -> int:
-        """The bytes that the signer has used of this statement's quota: that for removals, or the general
-        one.
+        """The bytes that the signer has used of the quota that applies to this statement.
+
+        Each signer has one quota for its removals, and one for all its other statements.
         """
         removals = self._removal_bytes_of[statement.signer]
         return removals if statement.kind == REMOVAL else self.bytes_of.get(statement.signer, 0) - removals
@@ -161,6 +165,7 @@ class Statements:
             self._count(old, -old.size)
 
     def _count(self, statement: Statement, size: int) -> None:
+        """Add ``size`` to the byte counts. It is negative for a dropped statement."""
         self.bytes += size
         self.bytes_of[statement.signer] = self.bytes_of.get(statement.signer, 0) + size
         if statement.kind == REMOVAL:

@@ -18,6 +18,9 @@ REFERENCE_AS_PASSWORD = (
 )
 
 _COMMENT = re.compile(r"\s*(#|;|//|---)(\W*\Z|.*\s\S)")
+"""A comment marker, and then either no word at all ("####") or a word after a space ("# the password").
+"#k3Xq" does not match.
+"""
 
 
 def is_comment(line: str) -> bool:
@@ -44,6 +47,7 @@ def new_password(data: bytes, origin: str) -> str:
         raise UserError(f"cannot read {origin}: {error}") from None
     if not password:
         raise UserError(f"the first line of {origin} is empty" if rest else f"{origin} is empty")
+    # A line such as "#k3Xq" is a password if it stands alone, but a comment if more text follows.
     if is_comment(password) or (password.lstrip().startswith(("#", ";")) and rest.strip()):
         raise UserError(
             f"the first line of {origin} is a comment, which would become the password; remove it"

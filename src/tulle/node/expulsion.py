@@ -7,6 +7,8 @@ The forwarding tables know only peer IDs. They leave out two kinds:
 
 - The peer IDs that former members have according to the statements.
 - *Aliases*: the peer IDs under which the keys of former members were actually connected.
+
+These peer IDs are *refused*, except those that have since passed a handshake (``_returned``).
 """
 
 from collections.abc import Callable
@@ -58,8 +60,8 @@ class Expulsion:
         self._checked_view = view
         self._direct_paths.credentials_changed(now)
         for peer, key in self._mesh.close_refused(self._is_refused, now):
-            # The key was admitted once, and is no longer a member.
-            if key in view.sets.known and key not in view.sets.members:
+            was_admitted = key in view.sets.known
+            if was_admitted and key not in view.sets.members:
                 self._aliases.add(peer)
                 self._returned.discard(peer)
         # An alias ends when a member has that peer ID.
@@ -70,22 +72,27 @@ class Expulsion:
         """Make the hosts that have no key prove the new password."""
         self._mesh.password_changed(now)
         self._returned.intersection_update(self._mesh.neighbours)  # without its link, a peer is refused again
-        self._routing.is_dirty = True
+        self._routing.is_dirty = True  # the forwarding tables must be computed again
 
     def link_up(self, event: LinkUp, now: Instant) -> None:
         """Accept a former member's peer ID again after a handshake, if that link is still open."""
-        if event.peer in self._routing.watch.former_members and event.peer in self._mesh.neighbours:
+        if event.peer in self._refused_now() and event.peer in self._mesh.neighbours:
             self._returned.add(event.peer)
             self._refuse_peer_ids(now)
 
+    def _refused_now(self) -> frozenset[PeerName]:
+        """The peer IDs that the forwarding tables leave out: the last result of ``_refuse_peer_ids``."""
+        return self._routing.watch.former_members
+
     def _is_refused(self, peer: PeerName, key: bytes | None) -> bool:
+        """Whether a connection must close because of its host key. ``key`` is None if it has proved none."""
         return key is not None and not self._members.gatekeeper.may_stay(peer, key)
 
     def _refuse_peer_ids(self, now: Instant) -> None:
         """Tell the forwarding tables which peer IDs to leave out, and cut off the newly refused peers."""
         former = self.former_members | self._aliases
         self._returned &= former
-        refused, before = former - self._returned, self._routing.watch.former_members
+        refused, before = former - self._returned, self._refused_now()
         if refused == before:
             return
         self._routing.watch.former_members = refused
@@ -101,4 +108,4 @@ class Expulsion:
         for peer in new:
             self._forget(peer)
         self._on_change(now)
-        self._routing.expedite()
+        self._routing.expedite()  # compute the forwarding tables next time, even during overload

@@ -4,7 +4,7 @@ For each neighbour, the snapshot has up to three hops:
 
 - ``hops`` uses the transport that works and is chosen.
 - ``direct`` uses the kernel tunnel that is allowed for this neighbour. It exists even while that tunnel does
-  not work, because probes need it.
+  not work, because probes need it. Despite its name, it is unrelated to ``direct_paths``.
 - ``relays`` uses the sleeve, for frames that a WireGuard neighbour must pass on. The sleeve encrypts them as
   far as their destination, whereas WireGuard would let the neighbour read them.
 """
@@ -29,7 +29,7 @@ def hop_of(transports: Transports, link: LinkId) -> Hop | None:
     neighbour = transports.choices[link].neighbour
     if transports.chosen(link) == WireguardTransport.name:
         return transports.encrypted_hop(link)
-    if kind is TransportKind.VXLAN:
+    if kind is TransportKind.VXLAN:  # without WireGuard
         return Hop(neighbour.remote_ip, neighbour.local_ip)
     return None if neighbour.short_id is None else sleeve_hop(neighbour.short_id)
 
@@ -83,8 +83,9 @@ def view_of(
     direct = {}
     for link, choice in transports.choices.items():
         neighbour = choice.neighbour
-        # Plain VXLAN, unless the link must be encrypted or has a link-local IPv6 address (with "%").
-        if not neighbour.secret and "%" not in neighbour.remote_ip:
+        must_encrypt = neighbour.secret
+        is_link_local = "%" in neighbour.remote_ip  # an IPv6 address with its interface
+        if not must_encrypt and not is_link_local:  # plain VXLAN
             direct[neighbour.peer] = Hop(neighbour.remote_ip, neighbour.local_ip)
         elif (encrypted := transports.encrypted_hop(link)) is not None:
             direct[neighbour.peer] = encrypted
@@ -96,7 +97,8 @@ def view_of(
     # If a neighbour's daemon hangs, routes avoid its link, although its kernel tunnel still works. So the
     # hops to hung neighbours and to WireGuard neighbours are also passed as direct paths, which are used for
     # frames to that neighbour whatever the route is.
-    by_kernel = {peer: hops[peer] for peer in (*relays, *mesh.hung_neighbours()) if peer in hops}
+    wireguard_or_hung = *relays.keys(), *mesh.hung_neighbours()
+    despite_routes = {peer: hops[peer] for peer in wireguard_or_hung if peer in hops}
     return MeshView(
         me=mesh.self_name,
         short_ids={
@@ -110,7 +112,7 @@ def view_of(
         hops=hops,
         direct=direct,
         recent=recent,
-        direct_paths={**direct_paths, **by_kernel},
+        direct_paths={**direct_paths, **despite_routes},
         relays=relays,
         is_complete=not mesh.placeholders,
     )

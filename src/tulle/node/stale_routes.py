@@ -37,8 +37,9 @@ class StaleRoutes:
 
     def update(self, now: Instant) -> None:
         """Find the contradicted hosts in the current topology, and choose which of them get echoes."""
-        routes, deadline = self._mesh.routes, now.mono + DELAY + self._mesh.load.extra_timeout
-        contradicted = routes.unicast.keys() & routes.contradicted()
+        routes = self._mesh.routes
+        deadline = now.mono + DELAY + self._mesh.load.extra_timeout  # which is 0 without overload
+        contradicted = routes.unicast.keys() & routes.contradicted()  # only those that still have a route
         self._overdue &= contradicted
         self._deadlines = {host: self._deadlines.get(host, deadline) for host in contradicted - self._overdue}
         suspects = set(filter(self._needs_probes, self._overdue))
@@ -50,22 +51,22 @@ class StaleRoutes:
         self.to_probe = {ShortId(short_id): host for short_id, host in owners if host in suspects}
 
     def tick(self, now: Instant) -> bool:
-        """Request the heartbeats that are due. Returns whether to call ``update``."""
+        """Request the heartbeats that are due. Returns whether to call ``update``, to start echoes."""
         due = {host for host, deadline in self._deadlines.items() if now.mono >= deadline}
         for host in due:
             del self._deadlines[host]
         if not due:
             return False
         self._overdue |= due
-        # ``bypass`` makes routes avoid the link to a host before its heartbeat has timed out. That speeds up
-        # failover, but loses some broadcasts if the daemon is only slow. So it is set only for the hosts that
-        # are due, and for ``relays``: neighbours through which we reach a host that is not overdue.
-        routes = self._mesh.routes.unicast
-        relays = {via for host, via in routes.items() if host != via and host not in self._overdue}
+        # Routes can avoid the link to a host before its heartbeat has timed out. That speeds up failover, but
+        # loses some broadcasts if the daemon is only slow. So it applies only to the hosts that are due, and
+        # to ``relays``: neighbours through which we reach a host that is not overdue.
+        next_hops = self._mesh.routes.unicast
+        relays = {via for host, via in next_hops.items() if host != via and host not in self._overdue}
         due_and_their_neighbours = due.union(*map(self._mesh.routes.neighbours_of, due))
         for host in sorted(due_and_their_neighbours):
-            bypass = host in due or host in relays
-            self._mesh.request_heartbeat(host, now, unless_heard_within=DELAY, bypass=bypass)
+            avoid_link_early = host in due or host in relays
+            self._mesh.request_heartbeat(host, now, unless_heard_within=DELAY, bypass=avoid_link_early)
         return any(map(self._needs_probes, due))
 
     def next_deadline(self) -> float:

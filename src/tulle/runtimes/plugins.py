@@ -38,12 +38,18 @@ def installed_files(
     name: str, socket: str, cni: bool | None = None, has_pods: bool = False
 ) -> InstalledFiles | None:
     """The files of the daemon with this control socket; None unless it is the default socket, which the
-    plugins use.
+    plugins use. ``name`` is the plugins' name, which is also that of the shared network in the engines.
     """
     return InstalledFiles(name, cni, has_pods=has_pods) if socket == DEFAULT_SOCKET else None
 
 
 class Plugins(Feature):
+    """Wires up the parts that serve these plugins.
+
+    ``cni`` and ``netavark`` handle the calls of the two protocols, which both use ``Connecting`` to connect a
+    container. ``update`` keeps the engines' files in step with the cluster's networks.
+    """
+
     def __init__(self, core: Core, create: Callable[[NetworkRequest], Awaitable[object]]) -> None:
         """``create`` creates a network on all hosts."""
         name = core.options.plugin_name
@@ -53,7 +59,7 @@ class Plugins(Feature):
         )
         self._files = installed_files(name, core.options.socket, core.options.cni, core.options.kubernetes)
         self._has_started = False  # stays False without ``_files``
-        self.cni = Cni(connecting, name, core.options.kubernetes).call  # handles a call of the CNI plugin
+        self.cni = Cni(connecting, name, core.options.kubernetes).call
         self._netavark = Netavark(connecting, name, create).call
         self.identify = connecting.identify
         self.podman = connecting.podman
@@ -94,7 +100,8 @@ class Plugins(Feature):
 
     def around_attach(self, request: AttachRequest) -> AbstractContextManager[object]:
         """Let features refuse a Podman container, which ``Connecting`` has put into the inventory."""
-        container = self._core.inventory.get(id_in(request.attachment)) if request.engine.routed else None
+        is_from_plugin = request.engine.routed  # true only for CNI and Podman
+        container = self._core.inventory.get(id_in(request.attachment)) if is_from_plugin else None
         if container is not None and (reason := start_refusal(self._core.features)(container)):
             raise UserError(reason, 403)
         return nullcontext()
@@ -117,14 +124,14 @@ class Plugins(Feature):
             self._needs.local.advertise()
         self._applied_mtimes = self._polled_mtimes = self._files.changes()
         self.update()
-        spawn(
-            Check("the list of networks in engines", partial(self._reconcile, self._files), _INTERVAL).run()
-        )
+        poll_files = partial(self._reconcile, self._files)
+        spawn(Check("the list of networks in engines", poll_files, _INTERVAL).run())
         spawn(Check("the plugin of engines", self.update, _NEW_ENGINES_INTERVAL).run(immediately=False))
 
     def _update_needs(self, names: set[str]) -> bool:
-        """Advertise the networks that Podman's containers use, so that no host prunes them. Returns whether
-        any of them is an isolated tulle network.
+        """Advertise the networks that Podman's containers use, so that no host prunes them.
+
+        ``names`` are their names in Podman. Returns whether any of them is an isolated tulle network.
         """
         if not self._has_started or self._core.runner.node.networks is None:
             return False
@@ -153,6 +160,7 @@ class Plugins(Feature):
         for network in [network for network in self._files.removed_by_user() if network in existing]:
             self._needs.forget(network.id)
             try:
+                # With ``pruned``, a host that needs the network for stopped containers may restore it.
                 self.connecting.networks.remove(network, pruned=True)
             except UserError as error:
                 log.info("Podman here has removed the network %s, but it comes back: %s", network.name, error)

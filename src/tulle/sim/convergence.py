@@ -20,7 +20,7 @@ View = Callable[[Daemon], Any]
 def disagreement(world: World, everything: bool) -> str:
     """What differs between hosts that can reach each other; empty if they agree.
 
-    ``everything``: no request may be waiting either.
+    ``everything``: also report a user request that still waits for its response.
     """
     for component in world.components():
         if problem := component_problem(component, everything):
@@ -115,20 +115,22 @@ def _networks(daemon: Daemon) -> object:
 
 
 def _containers(daemon: Daemon) -> object:
-    return daemon.node.containers.digest(False, daemon.now)
+    return daemon.node.containers.digest(fine=False, now=daemon.now)
 
 
 def _wrong_names(component: Sequence[Machine]) -> str:
-    """Find a DNS name that is missing, has wrong addresses, or resolves although it has no container."""
+    """Find a DNS name that is missing, has wrong addresses, or resolves although it has no container.
+
+    It asks only the first host, because the caller has checked that all hosts have the same names.
+    """
     wanted: dict[str, set[int]] = {}
     for machine in component:
         for _, hostname, address in machine.named:
             wanted.setdefault(hostname, set()).add(int(address))
     first_daemon = _daemon(component[0])
     for hostname, addresses in wanted.items():
-        answered = set(
-            map(int, within_component(component[0], component, first_daemon.names.lookup(hostname)))
-        )
+        records = first_daemon.names.lookup(hostname)
+        answered = set(map(int, within_component(component[0], component, records)))
         if answered != addresses:
             return f"{hostname} has {len(addresses)} addresses, and {len(answered)} are answered"
     live = {entry.key.hostname.partition(".")[0] for entry in first_daemon.names.entries() if entry.live}

@@ -73,7 +73,7 @@ class SimulatedWireguard:
         if (leg := self.first_leg(peer)) is not None:
             size = len(packet.frame.payload) + WIREGUARD_HEADERS - UDP_HEADERS
             datagram = Datagram(
-                index=0,
+                index=0,  # ``index``, ``number`` and ``message`` are not used by WireGuard
                 number=0,
                 message=b"",
                 size=size,
@@ -89,7 +89,7 @@ class SimulatedWireguard:
         source = None if endpoint is None else own_address(self.addresses, endpoint.ip)
         if endpoint is None or source is None:
             return None
-        for path in self.relay_tables.paths:
+        for path in self.relay_tables.paths:  # one for each relayed peer; ``ip`` and ``port`` are the relay's
             if path.alias == endpoint:
                 return Leg(source, UdpAddress(path.ip, path.port), (path.own_slot, path.peer_slot))
         if endpoint.port in ALIAS_PORTS:  # an alias whose path has been removed
@@ -100,12 +100,13 @@ class SimulatedWireguard:
         """How this host forwards a packet as a relay; None if it does not."""
         if slots is None:
             return None
-        clients = {client.slot: client for client in self.relay_tables.clients}
-        sender, receiver = clients.get(slots[0]), clients.get(slots[1])
+        sender_slot, receiver_slot = slots
+        clients = {client.slot: client for client in self.relay_tables.clients}  # the hosts that it relays
+        sender, receiver = clients.get(sender_slot), clients.get(receiver_slot)
         if sender is None or receiver is None or (sender.ip, sender.port) != source:
             return None
         for address in self.addresses:  # send from the address at which the receiver knows this relay
-            if without_site(address) == receiver.local_ip:
+            if without_site(address) == receiver.local_ip:  # the simulator writes IP@SITE behind NAT
                 return Leg(
                     address, UdpAddress(receiver.ip, receiver.port), (sender.slot + FORWARDED, receiver.slot)
                 )
@@ -125,6 +126,7 @@ class SimulatedWireguard:
         return self._internet.trace(UdpAddress(leg.source, PORT), leg.target)
 
     def decrypts(self, sender: str, receiver: str) -> bool:
+        """Whether a packet between these addresses inside WireGuard is for this device, and from a peer."""
         return receiver == self.address and sender in self.endpoints
 
     def take(self, datagram: Datagram, source: UdpAddress) -> None:
@@ -134,7 +136,7 @@ class SimulatedWireguard:
             return
         endpoint = self.seen_endpoint(source, datagram.slots)
         if endpoint and datagram.wireguard and datagram.packet and self.decrypts(*datagram.wireguard):
-            sender = datagram.wireguard[0]
+            sender, _ = datagram.wireguard
             self.endpoints[sender] = endpoint
             self._deliver(datagram.packet, sender)
 

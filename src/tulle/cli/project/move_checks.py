@@ -2,6 +2,12 @@
 
 An *item* is a named volume or a project directory that is copied. The ``members`` are the containers that
 move. Each refusal is a UserError that says what to do.
+
+A member's mount is one of three kinds:
+
+- ``is_written``: the container keeps data there, which must be copied.
+- ``is_read_only``: it is not copied, so the target must have it already.
+- Neither: it is for what each host may have for itself, such as logs.
 """
 
 import os
@@ -77,14 +83,9 @@ def survey_source(project: str, members: Sequence[Member]) -> Source:
         raise UserError(
             f"the directory of {project}, {location.directory}, is not on this host; copy it there"
         )
-    found = [
-        _item(each.service, mount, location) for each in members for mount in each.mounts if mount.is_written
-    ]
-    volumes = sorted({item.volume for item in found if item and item.volume})
-    directories = {PurePath(item.directory) for item in found if item and item.directory}
+    volumes, directories = _written_data(members, location)
     items = [_volume_item(volume) for volume in docker.inspect("volume", volumes, docker.DockerVolume)]
-    outermost = [each for each in sorted(directories) if directories.isdisjoint(each.parents)]
-    items += [Item(directory=str(each)) for each in outermost]
+    items += [Item(directory=str(directory)) for directory in directories]
     paths = paths_of(items, location)
     for user in users_of(paths):
         if user.label(PROJECT) != project:
@@ -97,10 +98,11 @@ def survey_source(project: str, members: Sequence[Member]) -> Source:
                 f"{user.shown} uses the same data, and would not move with it; stop that container"
             )
     services = {each.service: _existing(containers[each.id], location) for each in members}
-    read = [mount for each in members for mount in each.mounts if mount.is_read_only]
-    # The named volumes that are only read. They are not copied, so the target must have filled its own.
-    inputs = {
-        each.volume.key for each in read if each.volume.storage is Storage.NAMED and has_files(each.source)
+    read_volumes = {
+        mount.volume.key
+        for member in members
+        for mount in member.mounts
+        if mount.is_read_only and mount.volume.storage is Storage.NAMED and has_files(mount.source)
     }
     return Source(
         location=location,
@@ -109,8 +111,21 @@ def survey_source(project: str, members: Sequence[Member]) -> Source:
         items=[
             structs.replace(item, size=file_tree.size(path)) for item, path in zip(items, paths, strict=True)
         ],
-        inputs=sorted(inputs.difference(volumes)),
+        inputs=sorted(read_volumes.difference(volumes)),  # not copied, so the target must have filled its own
     )
+
+
+def _written_data(members: Sequence[Member], location: Location) -> tuple[list[str], list[PurePath]]:
+    """The named volumes and the project directories in which the members keep data, both sorted.
+
+    A directory inside another of these directories is left out, because it is copied with that one.
+    """
+    found = [
+        _item(each.service, mount, location) for each in members for mount in each.mounts if mount.is_written
+    ]
+    volumes = sorted({item.volume for item in found if item and item.volume})
+    directories = {PurePath(item.directory) for item in found if item and item.directory}
+    return volumes, [each for each in sorted(directories) if directories.isdisjoint(each.parents)]
 
 
 def check_anonymous_volumes(members: Sequence[Member]) -> None:
@@ -120,8 +135,9 @@ def check_anonymous_volumes(members: Sequence[Member]) -> None:
     """
     for member in members:
         for mount in member.mounts:
-            is_anonymous = mount.is_written and mount.volume.storage is Storage.CONTAINER
-            if is_anonymous and (not mount.source or has_files(mount.source)):
+            is_lost_with_container = mount.is_written and mount.volume.storage is Storage.CONTAINER
+            is_in_own_file_system = not mount.source  # of a data store's container, instead of a volume
+            if is_lost_with_container and (is_in_own_file_system or has_files(mount.source)):
                 raise UserError(
                     f"{member.service} has data that is only in its container ({mount.volume.shown}); give it"
                     " a named volume, and restore its data there first. If it is only a cache, remove its"
@@ -136,8 +152,9 @@ def _item(service: str, mount: MountedData, location: Location) -> Item | None:
         return Item(volume=volume.key)
     if volume.storage is Storage.CONTAINER:
         return None
-    real = os.path.join(os.path.realpath(location.directory), volume.path)
-    if volume.path in ("", ".") or os.path.realpath(mount.source) != real:
+    # A bind mount. ``volume.path`` is relative to the project: "." for its root, and "" if it is outside.
+    without_symlinks = os.path.join(os.path.realpath(location.directory), volume.path)
+    if volume.path in ("", ".") or os.path.realpath(mount.source) != without_symlinks:
         raise UserError(
             f"{service} writes to {mount.source}, which is not a directory inside {location.directory}; mount"
             " it with :ro, or put its data into a named volume or a directory of the project first"
@@ -187,13 +204,16 @@ def _location_of(container: Container) -> Location:
 
 
 def survey_target(source: Source, directory: str) -> Target:
-    """Read how the target's Compose file defines the moving services. ``directory`` is the user's option."""
+    """Read how the target's Compose file defines the moving services.
+
+    The project is in ``directory``, the user's option. If that is "", it is where a container of the project
+    on this host says, or else at the same path as on the source.
+    """
     project = source.location.project
     filters = f"--filter=label={PROJECT}={project}", f"--filter=label={SERVICE}"
-    own = docker.inspect(
-        "container", docker.run("docker", "ps", "-aq", *filters).stdout.split()[:1], Container
-    )
-    location = _location_of(own[0]) if own else source.location
+    container_ids = docker.run("docker", "ps", "-aq", *filters).stdout.split()
+    local_containers = docker.inspect("container", container_ids[:1], Container)
+    location = _location_of(local_containers[0]) if local_containers else source.location
     if directory:
         location = structs.replace(source.location, directory=os.path.normpath(directory))
     if not os.path.isdir(location.directory):
@@ -202,9 +222,11 @@ def survey_target(source: Source, directory: str) -> Target:
             " specify its directory with --directory"
         )
     config = *compose_words(location), "config", "--format", "json"
+    # Compose omits the services of inactive profiles, unless the command lists these services.
     enabled = docker.Project.parse(docker.run(*config, directory=location.directory).stdout).services
-    done = docker.run(*config, *source.services, directory=location.directory)  # enables their profiles
-    defined, services = docker.Project.parse(done.stdout), {}
+    done = docker.run(*config, *source.services, directory=location.directory)
+    defined = docker.Project.parse(done.stdout)
+    services = {}
     for spec in (spec for spec in defined.specs() if spec.name in source.services):
         if defined.services[spec.name].is_scaled_to_zero:
             raise UserError(f"the Compose file scales {spec.name} to 0; remove that setting")
@@ -261,12 +283,14 @@ def check_destinations(source: Source, location: Location, paths: Sequence[str])
 def compare(source: Source, target: Target, host: str, copy_image: str) -> None:
     """Check that the target would run the same services with the copied data.
 
-    ``host`` is the target's name, and ``copy_image`` the command that copies the image in its braces.
+    ``host`` is the target's name. ``copy_image`` is the command to recommend for a missing image, with ``{}``
+    for the image's name.
     """
     for name, service in source.services.items():
         theirs = target.services[name]
         if theirs.label is not None and not is_listed(host, theirs.label):
             raise UserError(f"the label {HOSTS} of {name} does not list {host}; change it on all hosts")
+        # The same image has another ID in containerd's image store than in the classic store.
         has_same_content = bool(theirs.image.content) and theirs.image.content == service.image.content
         if theirs.image.id != service.image.id and not has_same_content:
             state = "is another image" if theirs.image.id else "is missing"
@@ -287,11 +311,14 @@ def compare(source: Source, target: Target, host: str, copy_image: str) -> None:
 
 
 def uncopied_paths(source: Source, services: dict[str, Service], *, read_only: bool) -> list[str]:
-    """The sources of these services' read-only or writable bind mounts that the move does not copy."""
-    mounts = (mount for service in services.values() for mount in service.mounts if mount.source)
-    mounts = (mount for mount in mounts if mount.read_only or not is_scratch(mount.target))
-    kept = (mount for mount in mounts if not any(_has(item, mount) for item in source.items))
-    return sorted({mount.source for mount in kept if mount.read_only == read_only})
+    """The host paths of these services' read-only or writable bind mounts that the move does not copy.
+
+    Writable mounts for logs, caches or sockets (``is_scratch``) are left out.
+    """
+    bind_mounts = (mount for service in services.values() for mount in service.mounts if mount.source)
+    relevant = (mount for mount in bind_mounts if mount.read_only or not is_scratch(mount.target))
+    uncopied = (mount for mount in relevant if not any(_has(item, mount) for item in source.items))
+    return sorted({mount.source for mount in uncopied if mount.read_only == read_only})
 
 
 def _has(item: Item, mount: MountSpec) -> bool:
@@ -350,4 +377,5 @@ def _image(name: str) -> Image:
 
 
 def _relative(path: str, directory: str) -> str:
+    """The path relative to ``directory`` if it is inside, and otherwise unchanged."""
     return os.path.relpath(path, directory) if path and PurePath(path).is_relative_to(directory) else path

@@ -29,7 +29,12 @@ _GREETING = f"{MARK} {__version__}\n".encode()
 
 
 class Side:
-    """One host of a move. An error is raised as UserError, with the host's ``name``."""
+    """One host of a move: this host, or the other host in the subclass ``RemoteSide``.
+
+    ``call`` takes a method of ``MoveHost``, as in ``side.call(MoveHost.missing, paths)``. ``send`` and
+    ``receive`` stream the archive of the move's volume or directory number ``index``. An error is raised as
+    ``HostError``, with the host's ``name``.
+    """
 
     def __init__(self, host: MoveHost) -> None:
         self._host, self.name = host, "this host"
@@ -56,7 +61,7 @@ class Side:
     def _named(self) -> Generator[None]:
         try:
             yield
-        except HostError:  # the other host's, from an archive
+        except HostError:  # from the other side's ``send``, whose archive ``receive`` reads
             raise
         except (UserError, OSError) as error:
             raise HostError(f"on {self.name}: {error}") from None
@@ -81,7 +86,7 @@ class RemoteSide(Side):
         **kwargs: Arguments.kwargs,
     ) -> Result:
         with self._named():
-            self._request(method.__name__, *args)
+            self._request(method.__name__, *args)  # keyword arguments are not sent
             result: Result = msgspec.json.decode(self._response(), type=get_type_hints(method)["return"])
             return result
 
@@ -107,6 +112,7 @@ class RemoteSide(Side):
         _write(self._outgoing, _CALL, msgspec.json.encode([method, arguments]))
 
     def _response(self, frame: tuple[bytes, bytes] | None = None) -> bytes:
+        """The body of a call's result. Raises its error. ``frame``: the response, if it was read already."""
         kind, body = frame or _read(self._incoming)
         self._is_busy = False
         if kind != _RESULT:
@@ -145,6 +151,7 @@ class Connection(SshShell):
         for it. OpenSSH prefers ChaCha20, which then takes most of a copy's CPU time."""
         if shutil.which("ssh") and "aes" in Path("/proc/cpuinfo").read_text().split():
             options: Any = {"stdin": subprocess.DEVNULL, "capture_output": True, **self._process_options()}
+            # `ssh -G` prints the settings for this host, without connecting.
             settings = subprocess.run([*self._ssh(), "-G", "--", self.name], check=False, **options).stdout
             if allowed := re.search(r"^ciphers (\S+)", settings.decode(errors="replace"), re.MULTILINE):
                 self._ciphers = tuple(sorted(allowed[1].split(","), key=lambda name: "-gcm" not in name))
@@ -157,7 +164,7 @@ class Connection(SshShell):
     def to(cls, target: str) -> Generator[Connection]:
         caller = Caller.find()
         with tempfile.TemporaryDirectory(prefix="tulle-") as directory:
-            caller.own(directory)
+            caller.own(directory)  # after sudo, ssh runs as the original user, and creates its socket here
             connection = cls(target, f"{directory}/control", caller)
             connection.prefer_fast_cipher()
             connection.open()
@@ -172,7 +179,8 @@ class Connection(SshShell):
         options: Any = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, **self._process_options()}
         words = self._command_line("tulle move-helper")
         with tempfile.TemporaryFile() as errors:
-            # In a session of its own, so that the source can be started again after Ctrl-C.
+            # In a session of its own, so that Ctrl-C does not kill ssh. The helper may still be needed to
+            # start the source's containers again.
             process = subprocess.Popen(
                 words, stderr=errors, start_new_session=True, pipesize=BLOCK, **options
             )
@@ -180,15 +188,16 @@ class Connection(SshShell):
             assert process.stdout is not None
             try:
                 with suppress(BrokenPipeError):
-                    process.stdin.write(self._first_line())
+                    process.stdin.write(self._first_line())  # the password for sudo, if it needs one
                     process.stdin.flush()
                 # The user's shell may print something first.
                 greeting = next((line for line in process.stdout if MARK.encode() in line), b"")
                 if not greeting.endswith(_GREETING):
                     errors.seek(0)
-                    said = errors.read().decode(errors="replace").strip().rpartition("\n")[2]
+                    last_error = errors.read().decode(errors="replace").strip().rpartition("\n")[2]
+                    detail = f" ({last_error})" if last_error else ""
                     raise UserError(
-                        f"cannot run tulle {__version__} as root on {self.name}{said and f' ({said})'};"
+                        f"cannot run tulle {__version__} as root on {self.name}{detail};"
                         f" install it with `tulle host add {self.name}`"
                     )
                 yield RemoteSide(self.name, process.stdout, process.stdin)
@@ -218,7 +227,7 @@ def serve(host: MoveHost, incoming: IO[bytes], outgoing: IO[bytes]) -> None:
             else:
                 _write(outgoing, _RESULT, msgspec.json.encode(result))
     except _Closed:
-        host.discard_own()
+        host.discard_own()  # the staged copies of an unfinished move
 
 
 def _carry_out(
@@ -239,5 +248,6 @@ def _carry_out(
                 pass
         return None
     method = getattr(host, name)
-    types = get_type_hints(method).values()  # those of the parameters, and then that of the result
+    # Convert each JSON argument to its parameter's type. The last hint, for the result, is left over.
+    types = get_type_hints(method).values()
     return method(*map(msgspec.convert, arguments, types, strict=False))

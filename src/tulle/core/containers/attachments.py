@@ -31,8 +31,9 @@ class Attachment(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     - ``network``: the id of an isolated network; empty for the shared network.
     - ``chosen``: the ``addresses`` that a user chose; the others can be replaced.
     - ``interface``, ``mac``: as a user or an engine chose them.
-    - ``hostname``: the DNS name that a user chose. Without it, the container gets the default ``names``.
+    - ``engine``: the name of an ``Engine``, which ``kind`` returns.
     - ``plugin_attachment``: the container's id in CNI or Podman (see ``Endpoint``).
+    - ``hostname``: the DNS name that a user chose. Without it, the container gets the default ``names``.
     - ``aliases``: all DNS names that it had when it exited, with their addresses.
     - ``allow``: the allow rules of a request, until the request has succeeded and the policy has stored them.
 
@@ -62,11 +63,12 @@ class Attachment(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     @classmethod
     def of(cls, endpoint: Endpoint) -> Attachment:
         """Rebuild the record of a connected container from its endpoint, after the stored record was lost."""
+        is_connected_by_plugin = endpoint.engine.routed
         return cls(
             container=endpoint.container,
             network=network_key(endpoint.network),
             addresses=endpoint.addresses,
-            interface=endpoint.interface if endpoint.engine.routed else None,
+            interface=endpoint.interface if is_connected_by_plugin else None,
             engine=endpoint.engine.name,
             plugin_attachment=endpoint.plugin_attachment,
         )
@@ -80,7 +82,10 @@ class Attachment(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         addresses: Iterable[IPv4Interface],
         before: Attachment | None,
     ) -> Attachment:
-        """The record ``before`` (None: there was none), changed by a request that has got these addresses."""
+        """The record ``before`` (None: there was none), changed by a request that has got these addresses.
+
+        The caller applies the request's ``mac`` and ``allow``.
+        """
         known = before or cls(container=container)
         # The container's own name is its default DNS name, unless the request has ``names``.
         own_name = (request.container.hostname,) if request.container.hostname is not None else ()

@@ -2,7 +2,8 @@
 
 The other end confirms each test packet that arrives. The first test has the path MTU that our kernel knows.
 If a test is not confirmed, its size is too large, and a binary search continues between the sizes that have
-passed and failed.
+passed and failed. For example, if the kernel says 1400 but only 1200 pass, the tests are 1400 (fails), 976,
+1188, 1294 (fails), and so on, until 1200 has passed and 1201 has failed.
 
 Unlike in Weave Net, the tests never end. The size in use is tested repeatedly, to detect a smaller MTU or a
 dead path. From time to time the caller asks the kernel again (``limit``), and larger sizes are tested.
@@ -73,7 +74,11 @@ class MtuSearch:
         return self.known and self.in_use < self._kernel_mtu and not self.is_finished
 
     def limit(self, mtu: int, now: float) -> None:
-        """Set the kernel's path MTU."""
+        """Set the kernel's path MTU, and test it.
+
+        An unchanged value is tested again only if the search has finished below it, because the path's MTU
+        may have grown.
+        """
         mtu = max(mtu, MIN_MTU)
         if mtu == self._kernel_mtu and (self._largest_passed == mtu or not self.is_finished):
             return  # unchanged, and confirmed or still being searched
@@ -96,11 +101,11 @@ class MtuSearch:
             self._test(self._kernel_mtu, now)
         if self._largest_passed >= self._smallest_failed:  # a size that had timed out was confirmed late
             self._smallest_failed = self._kernel_mtu + 1
-        if self._candidate <= self._largest_passed:
+        if self._candidate <= self._largest_passed:  # otherwise the test of a larger size continues
             self._next_step(now)
 
     def check_now(self, now: float) -> None:
-        """Test the size in use now."""
+        """Make the scheduled test due now. Does nothing while a test waits for its confirmation."""
         if self._transmissions == 0 and self._due_at < inf:
             self._due_at = min(self._due_at, now)
 
@@ -121,6 +126,7 @@ class MtuSearch:
         return self._candidate
 
     def _test(self, mtu: int, at: float) -> None:
+        """Replace the current test by one of this size, which is first sent at the time ``at``."""
         self._candidate, self._transmissions, self._due_at = mtu, 0, at
 
     def _timeout(self) -> float:

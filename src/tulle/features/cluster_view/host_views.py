@@ -1,7 +1,11 @@
 """Collects each host's own view of its problems, paths and containers by RPC.
 
-A *round* asks each other host once. While a page of the map is open, ``latest`` keeps rounds running in the
-background. ``status`` and the listings wait for a single round, with ``query_all``.
+A *round* asks each other host once. There are two independent kinds:
+
+- While a page of the map is open, ``latest`` keeps rounds running in the background (``_poll_all``). They ask
+  one host after the other, and the views include traffic rates.
+- ``status`` and the listings wait for a single round, with ``query_all``. It asks the hosts concurrently, and
+  the views have no traffic rates.
 """
 
 import asyncio
@@ -28,7 +32,9 @@ from tulle.report.schema import Report
 
 SUBJECT = Subject("host", object, HostView)
 WITHOUT_TRAFFIC = "without traffic"
-"""The request body that asks for a view without traffic rates, because measuring them takes a second."""
+"""The request body that asks for a view without traffic rates, because measuring them takes a second. The
+body None asks for a view with them.
+"""
 MAX_CONCURRENT = 128
 """The limit of concurrent requests in a round. Up to this many hosts can hang without delaying the others."""
 ROUND_BURST, ROUNDS_PER_SECOND = 16, 4
@@ -71,13 +77,16 @@ class HostViews:
         self._report = report
         self._traffic = traffic
         self._user_asked = user_asked
+        # For ``query_all``:
         self._rounds = TokenBucket(ROUND_BURST, ROUNDS_PER_SECOND)
         self._next_rounds: dict[float, asyncio.Task[Views]] = {}
         """By timeout: the round that has not started yet, because it waits for the rate limit."""
+        # For ``latest``:
         self._views: dict[PeerName, HostView | str] = {}  # a string says why a host has no view
         self._in_use_until = 0.0
         self._is_polling = False
-        self._response: HostView | None = None  # this host's view with traffic, cached for other hosts' maps
+        # For the maps of other hosts:
+        self._response: HostView | None = None  # the cached view of this host, with traffic
         self._response_until = 0.0
         rpc.serve(SUBJECT, self._respond)
 
@@ -124,6 +133,7 @@ class HostViews:
         return dict(zip(map(format_name, peers), await asyncio.gather(*map(query, peers)), strict=True))
 
     async def _poll_all(self) -> None:
+        """Run rounds for the map until it is no longer in use. A round does not wait for its responses."""
         pause = FIRST_PAUSE
         try:
             while time.monotonic() < self._in_use_until:
@@ -139,7 +149,7 @@ class HostViews:
             self._views.clear()
 
     async def _poll(self, peer: PeerName) -> None:
-        view = await self._view_of(peer, None)
+        view = await self._view_of(peer, body=None)
         if self._is_polling and view != self._views.get(peer):
             self._views[peer] = view
 
@@ -160,8 +170,8 @@ class HostViews:
             )
         if self._response is None or time.monotonic() >= self._response_until:
             traffic = (await self._traffic.measure(everywhere=False)).hosts[0]
-            before = time.thread_time()
+            cpu_time_before = time.thread_time()
             self._response = with_traffic(host_view(await self._report()), traffic)
-            lifetime = (time.thread_time() - before) / CPU_SHARE
+            lifetime = (time.thread_time() - cpu_time_before) / CPU_SHARE
             self._response_until = time.monotonic() + min(lifetime, MAX_CACHE_SECONDS)
         return self._response

@@ -29,6 +29,9 @@ def private_targets(
 
     A node is taken to be behind NAT if dialling its InternalIP fails although the node is connected, and some
     host sees it at another address.
+
+    ``connected``: the Kubernetes node of each connected peer. A view's ``target`` is the configured text,
+    here a node's ``peer_address``, and its ``address`` is the IP address and port that are dialled for it.
     """
     failing = {  # the resolved address of each configured target that cannot be dialled
         target.target: target.address
@@ -45,7 +48,8 @@ def private_targets(
         for connection in host.connections:
             if connection.name in candidates:
                 node, address = candidates[connection.name]
-                if split_port(connection.address)[0] not in node.internal_ips:
+                seen_ip = split_port(connection.address)[0]
+                if seen_ip not in node.internal_ips:
                     found[format_address(address)] = node.key
     return found
 

@@ -30,11 +30,11 @@ class DockerFirewall(Feature):
     def __init__(self, core: Core) -> None:
         # ``_gwbridge`` has each container's address on docker_gwbridge, by host-side veth.
         self._core, self._firewall, self._gwbridge = core, core.kernel.firewall, core.containers.gwbridge
-        self._table = core.kernel.tables.own(DOCKER_PORTS[4])
+        self._table = core.kernel.tables.own(DOCKER_PORTS[4])  # the table for IPv4
         self._check = Check("the addresses for rules in DOCKER-USER", self._reconcile)
         self._read_tables: list[ForeignTable] = []
-        """The other firewalls' tables from which ``_rules`` were read."""
-        self._rules: list[AddressRule] = []
+        """The other firewalls' tables from which ``_rules`` were read. It is compared by identity."""
+        self._rules: list[AddressRule] = []  # the administrator's rules that match addresses
         self._ignored: list[Unapplied] = []  # the rules that cannot apply, for ``status``
 
     async def start(self) -> None:
@@ -83,7 +83,7 @@ class DockerFirewall(Feature):
             if choice.shows_own:  # DOCKER-USER should see the container's tulle address
                 wanted.append(container)
             elif choice.ignored_rule:
-                self._ignored.append(_ignored(choice, container))
+                self._ignored.append(_conflict_warning(choice, container))
         commands = docker_user.commands(wanted, (self._firewall.config.bridge, *self._firewall.uplinks))
         # ``set_docker_ports`` switches a rule that accepts these packets. It is added before the table, and
         # removed after it, so that Docker's chains drop no packet meanwhile.
@@ -93,7 +93,10 @@ class DockerFirewall(Feature):
         await self._firewall.set_docker_ports(bool(wanted))
 
 
-def _ignored(choice: Choice, container: PortAddresses) -> Unapplied:
+def _conflict_warning(choice: Choice, container: PortAddresses) -> Unapplied:
+    """DOCKER-USER sees only one address of a container. ``ignored_rule`` needs its tulle address (``own``),
+    but another rule, the ``obstacle``, needs its address on docker_gwbridge.
+    """
     return Unapplied(
         choice.ignored_rule,
         f"does not apply to the `ports` of {container.own}, because {choice.obstacle} needs its address on"

@@ -45,11 +45,11 @@ class DockerIpv6Ports(Feature):
 
     def __init__(self, core: Core, rules_at: Callable[[Endpoint], Rules | NoPolicy]) -> None:
         self._core, self._rules_at = core, rules_at
-        self._table = core.kernel.tables.own(DOCKER_PORTS[6])
+        self._table = core.kernel.tables.own(DOCKER_PORTS[6])  # the table for IPv6
         self._check = Check("the list of Docker's IPv6 ports", self._reconcile)
         self._in_kernel: Mappings | None = None  # None: unknown, so the next check writes the table
-        self._has_ports = False
-        self._left_to_proxy: list[Unapplied] = []
+        self._has_ports = False  # some container has ``ipv6_ports``, even if none of them gets the DNAT
+        self._left_to_proxy: list[Unapplied] = []  # a warning for each port whose policy prevents the DNAT
 
     async def start(self) -> None:
         self._core.kernel.reconciler.add(self)
@@ -67,13 +67,16 @@ class DockerIpv6Ports(Feature):
         return self._left_to_proxy
 
     async def differences(self, complete: bool) -> list[Difference]:
+        """For the kernel's reconciler: how the table differs from what was written."""
         return await self._table.differences(complete, self._restore)
 
     async def _restore(self) -> None:
+        """Repair such a difference, by writing the table again."""
         self._in_kernel = None
         await self._check.catch_up()
 
     async def _reconcile(self) -> float | None:
+        """Update the table. Returns the seconds until the next check; None to wait for a request."""
         wanted: dict[IPv4Address, list[Published]] = {}
         self._has_ports, self._left_to_proxy = False, []
         for container in self._core.inventory.active():
@@ -95,25 +98,28 @@ class DockerIpv6Ports(Feature):
             forward
             for address, ports in wanted.items()
             for port in ports
-            for forward in port_mappings.forwards_of(port, address, 6)  # IPv6
+            for forward in port_mappings.forwards_of(port, address, version=6)
         ]
         commands = table(forwards, DOCKER_PORTS[6], _PRIORITY) if forwards else []
         await asyncio.to_thread(self._table.write, commands)
         before, self._in_kernel = self._in_kernel or {}, wanted
-        # UDP clients keep their conntrack entry, so move them off the former backends.
-        withdrawn: dict[Port, list[Backend]] = {port: [] for port, _ in _backends(before)}
-        await move_udp_clients(withdrawn | {port: [backend] for port, backend in _backends(wanted)})
+        # UDP clients keep their conntrack entry, so delete the entries that go to no current backend. A port
+        # that is no longer wanted has no backend at all.
+        backends: dict[Port, list[Backend]] = {port: [] for port, _ in _backends(before)}
+        backends |= {port: [backend] for port, backend in _backends(wanted)}
+        await move_udp_clients(backends)
 
 
 def _ipv6_endpoint(container: ContainerInfo, inventory: Inventory) -> Endpoint | None:
     """The endpoint that gets a container's IPv6 clients: its first with egress and ``enable_ipv6``.
 
-    Without ``enable_ipv6``, its server may listen on IPv4 only.
+    The highest ``gw_priority`` comes first (``ranked``). ``endpoint.ipv6`` does not suffice: without
+    ``enable_ipv6``, the container's server may listen on IPv4 only.
     """
-    requested = {interface.veth for interface in container.interfaces if interface.has_ipv6}
+    with_enable_ipv6 = {interface.veth for interface in container.interfaces if interface.has_ipv6}
     endpoints = ranked(inventory.endpoints_of(container), container.ranks) if container.ipv6_ports else ()
     usable = (endpoint for endpoint in endpoints if endpoint.ipv6 and endpoint.has_egress)
-    return next((endpoint for endpoint in usable if endpoint.veth in requested), None)
+    return next((endpoint for endpoint in usable if endpoint.veth in with_enable_ipv6), None)
 
 
 def _hidden_clients_warning(container: ContainerInfo, port: Published) -> Unapplied:

@@ -11,6 +11,7 @@ from tulle.networks.network import Network
 from tulle.networks.port_ranges import PortRanges
 
 Reserve = Callable[[Network, Sequence[IPv4Address]], AbstractAsyncContextManager[None]]
+"""A handler of ``EndpointEvents.reserving``. It gets the network and the container's new addresses."""
 
 
 class Subscriber(IntEnum):
@@ -73,10 +74,11 @@ class EndpointEvents:
         self.veth_created: Event[Callable[[Endpoint], None]] = Event()
         """A new host-side veth is about to be set up. Called in a thread."""
         self.changed: Event[Callable[[Change], None]] = Event()
-        """An endpoint was added, changed or removed. If its interface disappears, it stays in the list
-        without an ``index`` until ``Veths.forget``."""
+        """An endpoint was added, changed or removed. If its interface disappears, the endpoint only changes:
+        its ``index`` is 0 until ``Veths.forget`` removes it."""
         self.starting: Event[Callable[[str], Awaitable[None]]] = Event()
-        """Docker is about to move the interface of this host-side veth, and waits for the handlers."""
+        """Docker is about to move an interface into its container, and waits for the handlers. They get the
+        name of the host-side veth."""
         self.publishing: Event[Callable[[str, PortRanges], Awaitable[None]]] = Event()
         """Like ``starting``, with the container's ``ports`` that are not bound to the host's loopback."""
         self.moved: Event[Callable[[Endpoint], None]] = Event()

@@ -67,6 +67,7 @@ _ON_LINK = 4  # RTNH_F_ONLINK
 _EXISTS = frozenset({errno.EEXIST})  # an error to tolerate: the rule is already there
 _NO_IPV6 = frozenset({errno.EAFNOSUPPORT})  # an error to tolerate: the kernel has no IPv6
 _LAST_SERVER_PORT = 32767  # the kernel's ephemeral ports begin above it
+# ``RuleKeywords`` is a dict of the attributes of an `ip rule`, so ``|`` combines parts of a rule.
 _IGNORE_DEFAULT_ROUTE = RuleKeywords(suppress_prefix=0)
 _MAIN_WITHOUT_DEFAULT_ROUTE = RuleKeywords(table=MAIN_TABLE) | _IGNORE_DEFAULT_ROUTE
 _MAX_RULE_PORT = 65534
@@ -119,6 +120,7 @@ def reply_through(
         tcp_replies = _from_ports("tcp", 1, _MAX_RULE_PORT)
         udp_replies = _from_ports("udp", 1, _LAST_SERVER_PORT)
         lookups = [tcp_replies | table, udp_replies | table]
+    # ``hosts`` needs a route of its own, because the rule ``_TO_HOSTS`` ignores the table's default route.
     requests = [reply_route(index, gateway), reply_route(index, gateway, hosts)]
     for source in sources:
         requests.append(_source_rule(source, _SPECIFIC_ROUTES, _MAIN_WITHOUT_DEFAULT_ROUTE))
@@ -161,13 +163,16 @@ def own_group(index: int) -> Request:
 def follow_own_routes(host: Rtnl, inside: Rtnl) -> None:
     """Let replies follow a default route that the container has set, such as to a VPN. Raises OSError.
 
-    Each tulle address gets a rule that tries the whole main table before ``reply_through`` applies. The
-    details depend on the default route:
+    ``host`` and ``inside`` are netlink sockets on the host and in the container.
+
+    Each tulle address gets a rule that tries the whole main table before ``reply_through`` applies
+    (``_replace_rule``). The details depend on the default route:
 
     - The engine, and not the container, has set it, on another link than the address's. The rule must ignore
       that route, so that ``reply_through`` still applies.
-    - In all other cases, there is no route to ignore. A second rule then skips ``reply_through`` entirely, so
-      that nothing leaves through the host when a VPN's default route disappears.
+    - In all other cases, there is no route to ignore. A second rule (``_only_main_table``) then skips
+      ``reply_through`` entirely, so that nothing leaves through the host when a VPN's default route
+      disappears.
 
     A rule cannot ignore the routes of a link, but only of a link group. So each tulle link has its
     ``own_group``. Another driver's link is moved out of group 0, which also has the container's tunnels.
@@ -191,12 +196,12 @@ def follow_own_routes(host: Rtnl, inside: Rtnl) -> None:
                 if is_from_engine and groups[default_link] == 0:
                     groups[default_link] = _ENGINE_GROUP
                     inside.send([set_link(default_link, group=_ENGINE_GROUP)])
-            # If the engine has set the default route, replies of the other links must not follow it.
             for index in tulle_links:
-                ignored_group = groups[default_link] if is_from_engine and default_link != index else None
+                must_ignore_route = is_from_engine and default_link != index  # the first case above
+                ignored_group = groups[default_link] if must_ignore_route else None
                 for address in (found.ip for found in inside.ipv4_addresses(index)):
-                    source = in_version(address, version)
-                    only_main = _only_main_table(source, is_wanted=ignored_group is None)
+                    source = in_version(address, version)  # each IPv4 address has a derived IPv6 address
+                    only_main = _only_main_table(source, is_wanted=not must_ignore_route)
                     inside.send([*_replace_rule(source, ignored_group), only_main])
 
 
@@ -220,8 +225,10 @@ def _only_main_table(source: IPv4Address | IPv6Address, is_wanted: bool) -> Requ
 def _replace_rule(source: IPv4Address | IPv6Address, ignored_group: int | None) -> list[Request]:
     """Replace the rule that tries the main table for this source, so that there is always such a rule.
 
-    The kernel has no request that replaces a rule, so this takes three.
+    The rule ignores routes over the links in ``ignored_group``. The kernel has no request that replaces a
+    rule, so this takes three.
     """
+    # As a pattern for a deletion, a rule without a group matches the rules with any group.
     any_group = _source_rule(source, _OWN_DEFAULT_ROUTE, RuleKeywords(table=MAIN_TABLE))
     new = _source_rule(
         source, _OWN_DEFAULT_ROUTE, RuleKeywords(table=MAIN_TABLE, suppress_group=ignored_group)
@@ -252,12 +259,13 @@ def replies_of_backend(port: int, count: int, protocol: str) -> list[Callable[[i
 def replies_of_server(port: int, count: int = 1) -> list[Callable[[int], Request]]:
     """Like ``reply_through``, for a UDP server that lets the kernel choose the source of its replies.
 
-    Returns functions that build a request from the link's index.
+    Returns functions that build a request from the link's index: for each IP version, a rule for the main
+    table and a rule for the link's table.
     """
     return [
-        partial(_server_rule, port, count, family=address_family, main=main)
+        partial(_server_rule, port, count, family=address_family, for_main_table=for_main_table)
         for address_family in FAMILY.values()
-        for main in (True, False)
+        for for_main_table in (True, False)
         if port <= _MAX_RULE_PORT
     ]
 
@@ -266,16 +274,16 @@ def delete_replies_of_server(port: int, count: int = 1) -> list[Callable[[int], 
     """Remove a link's ``replies_of_server`` rules, if it has any. The rules that all links share stay."""
 
     def delete(index: int, family: int) -> Request:
-        rule = _server_rule(port, count, index, family, main=False)
+        rule = _server_rule(port, count, index, family, for_main_table=False)
         return replace(rule, kind=DELRULE, flags=0, tolerated=_NO_IPV6 | {errno.ENOENT})
 
     return [partial(delete, family=family) for family in FAMILY.values() if port <= _MAX_RULE_PORT]
 
 
-def _server_rule(port: int, count: int, index: int, family: int, main: bool) -> Request:
-    """``main``: the rule for the main table, which all links share. Otherwise the rule for this link."""
+def _server_rule(port: int, count: int, index: int, family: int, for_main_table: bool) -> Request:
+    """A rule for UDP from these ports: for the main table, which all links share, or for this link's."""
     rule = _from_ports("udp", port, port + count - 1)
-    if main:
+    if for_main_table:
         rule |= RuleKeywords(priority=_SPECIFIC_ROUTES) | _MAIN_WITHOUT_DEFAULT_ROUTE
     else:
         rule |= RuleKeywords(priority=_INTERFACE_TABLE, table=_REPLY_TABLE + index)

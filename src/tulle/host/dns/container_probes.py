@@ -68,7 +68,7 @@ firewall may have diverted the probe, does not.
 """
 
 Probe = socket.socket | bool
-"""The socket of a probe that waits for its reply, or whether it has succeeded."""
+"""The state of a probe: its socket while it waits for a reply, and then whether it has succeeded."""
 
 
 class _Target(NamedTuple):
@@ -135,14 +135,15 @@ class ContainerProbes:
 
     def changed(self, change: Change) -> None:
         """An endpoint was connected, changed or removed."""
-        before, after = (namespace_of(end.container) if end else "" for end in (change.before, change.after))
-        if before == after:  # the same namespace
+        old_namespace = namespace_of(change.before.container) if change.before else ""
+        new_namespace = namespace_of(change.after.container) if change.after else ""
+        if old_namespace == new_namespace:
             return
-        self._records.pop(before, None)
+        self._records.pop(old_namespace, None)
         endpoint = change.after
         # Only an engine's containers count as new, not the network namespaces that users attach.
         if endpoint and endpoint.container.namespace and endpoint.engine != NAMESPACE:
-            self._records.setdefault(after, _Probed(endpoint)).new_until = time.monotonic() + NEW_FOR
+            self._records.setdefault(new_namespace, _Probed(endpoint)).new_until = time.monotonic() + NEW_FOR
             self._check.request()
 
     def served(self) -> list[Endpoint]:
@@ -221,6 +222,7 @@ class ContainerProbes:
             record.endpoint = endpoint
 
     async def _probe(self, records: Iterable[_Probed]) -> None:
+        """Probe these containers concurrently, and suspend or resume their redirection."""
         probed = []
         for record in records:
             record.probed_at = time.monotonic()
@@ -244,7 +246,7 @@ class ContainerProbes:
         if served := self.served():
             self._port_53_probes += 1
             endpoint = served[self._port_53_probes % len(served)]
-            query = _PORT_53_ID + dns.message.make_query(domain, "SOA").to_wire()[2:]
+            query = _PORT_53_ID + dns.message.make_query(domain, "SOA").to_wire()[2:]  # replaces the DNS id
             (is_answered,) = await self._outcomes([_Target(endpoint, server, is_new=False)], query)
             if is_answered is not None:
                 self._port_53_failures = 0 if is_answered else self._port_53_failures + 1
@@ -266,6 +268,7 @@ class ContainerProbes:
         """Send a probe to each target, and return whether each was answered. None means unknown: the probe
         could not be sent, or this daemon's own server may have been too busy for it.
         """
+        # What the server's sockets show if no query waits, and none is dropped from now on.
         idle_backlogs = [Backlog(size=0, drops=port.backlog().drops) for port in self._ports]
         with ExitStack() as sockets:  # an open socket keeps an exited container's namespace alive
             sending = run_in_new_thread(lambda: [_send(*target, query, sockets) for target in targets])
@@ -274,13 +277,13 @@ class ContainerProbes:
             except asyncio.CancelledError:
                 await asyncio.wait([sending])  # the thread may still open sockets
                 raise
-            # A missing reply is a failure only if the server has no backlog, and has dropped no query.
             is_keeping_up = True
             for wait in _WAITS:
                 if any(isinstance(probe, socket.socket) for probe in probes):
                     await asyncio.sleep(wait)
                     is_keeping_up = [port.backlog() for port in self._ports] == idle_backlogs
                     probes = [_receive(sent) if isinstance(sent, socket.socket) else sent for sent in probes]
+        # A probe that is still a socket has no reply. That is a failure only if the server has kept up.
         unanswered = False if is_keeping_up else None
         return [unanswered if isinstance(probe, socket.socket) else probe for probe in probes]
 
@@ -303,7 +306,8 @@ class ContainerProbes:
         if endpoint.engine.moves_interface:  # on a Docker network
             return DOCKER_RESOLVER
         resolvers = self._redirects.scope.resolvers_of(endpoint.container)
-        if resolvers == ALWAYS:  # the container lists no server beyond the implicit ones
+        # ``ALWAYS`` has the servers that are treated as listed in every container, such as Docker's resolver.
+        if resolvers == ALWAYS:
             return DOCKER_RESOLVER
         # A link-local IPv6 address would need the name of an interface.
         listed = [server for server in resolvers - ALWAYS if not server.is_link_local]
@@ -315,8 +319,9 @@ def _send(
 ) -> Probe | None:
     """Send a probe from inside a container. Call it in a new thread, because it enters the namespace.
 
-    Returns the socket for the reply, or the result if the container blocks the probe. Returns None if the
-    probe cannot be sent at the moment.
+    ``query`` is ``PROBE``, or the probe to port 53. Returns the socket for the reply, or None if the probe
+    cannot be sent at the moment. If the container itself blocks the probe, ``PROBE`` has failed (False), but
+    the probe to port 53 passes (True), because it only tests the host's firewall.
     """
     family = socket.AF_INET if server.version == 4 else socket.AF_INET6
     try:
@@ -325,7 +330,7 @@ def _send(
                 return None
             client = sockets.enter_context(socket.socket(family, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK))
     except (OSError, UserError) as error:
-        if shortage(error):
+        if shortage(error):  # this host lacks memory, files or threads
             raise
         return None  # it has exited
     try:
@@ -334,8 +339,7 @@ def _send(
     except OSError as error:  # the container's firewall refuses it, or it has no route
         if shortage(error):
             return None
-        # ``PROBE`` has failed. The probe to port 53 passes, because it only tests the host's firewall.
-        return query != PROBE
+        return query != PROBE  # True only for the probe to port 53
     return client
 
 

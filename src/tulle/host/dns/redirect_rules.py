@@ -21,7 +21,8 @@ starts and stops two timers, which are nftables sets with one expiring element:
 The daemon exempts queries from step 2 by filling three chains:
 
 - ``scope``: queries to *foreign* servers, which the container has asked but its resolv.conf does not list.
-- ``passthrough``: UDP queries for external names, which go straight to a server that works.
+- ``passthrough``: UDP queries for external names, which go straight to a server that works. This chain is
+  part of step 1, and puts them into the daemon's zone, which step 2 skips.
 - ``suspended``: all queries, while something in the container, such as a VPN client's firewall, blocks the
   redirected ones. The daemon's test queries (probes) are still redirected, to notice when that ends.
 
@@ -95,8 +96,9 @@ MAX_FOREIGN = 64
 resolvers are redirected.
 """
 
+# The counts of a DNS header with one question, and that question: tulle.invalid, type SOA, class IN.
 _PROBE_QUESTION = bytes.fromhex("0001000000000000") + b"\5tulle\7invalid\0" + bytes.fromhex("00060001")
-PROBE = bytes.fromhex("74751140") + _PROBE_QUESTION
+PROBE = bytes.fromhex("74751140") + _PROBE_QUESTION  # begins with the DNS id 0x7475 and the flags 0x1140
 """The test query of ``container_probes``. The rules recognize it by its id and a reserved flag. Its opcode is
 STATUS, so tulle's resolver does not parse or answer it, whichever domain and names it has.
 ``RedirectedQueries`` replies with ``PROBE_REPLY``.
@@ -142,7 +144,8 @@ _OVER_UDP = (match(field("udp", "dport"), _DNS), match(transport(_DNS_FLAGS, 8),
 _PROBES = (match(field("udp", "dport"), _DNS), match(transport(_DNS_ID, 32), int.from_bytes(PROBE[:4])))
 _UNLESS_DNS = [match(field("th", "dport"), _DNS, "!="), RETURN]
 """The first rule of the chains ``zones`` and ``redirect``, so that other traffic leaves them quickly."""
-_ANY_CASE = int.from_bytes(b"\xff" + b"\xdf" * len(NEAREST))  # a mask that makes a label upper case
+_ANY_CASE = int.from_bytes(b"\xff" + b"\xdf" * len(NEAREST))
+"""A mask for the label "nearest" that keeps its length byte, and makes its letters upper case."""
 _IF_NEAREST = (
     *_OVER_UDP,
     match(bits(transport(_NAME, 8 * len(NEAREST_LABEL)), _ANY_CASE), int.from_bytes(NEAREST_LABEL.upper())),
@@ -316,20 +319,20 @@ def scope(servers: Scope) -> list[Message]:
     if servers.resolvers is None:
         return _replace({_SCOPE: [], _RESOLVERS: [[jump(_VERIFIED)]]})
     # In the chain ``scope``, RETURN goes on to the redirection, and ACCEPT exempts the query.
-    exempt, verified = [], []
+    scope_rules, resolver_rules = [], []
     for server in sorted(servers.resolvers, key=str):
-        exempt.append([_is_for(server), RETURN])
-        asked = match(tracked_destination(_header(server), "original"), str(server))
-        # The query of a DNS server in the container stays unverified.
-        no_forwarder = [] if server.is_loopback else [_SERVING.is_stopped]
-        verified.append([asked, *no_forwarder, jump(_VERIFIED)])
-    exempt += [[_is_for(server), ACCEPT] for server in sorted(servers.foreign, key=str)]
+        scope_rules.append([_is_for(server), RETURN])
+        was_for_server = match(tracked_destination(_header(server), "original"), str(server))  # before DNAT
+        # While the container runs a DNS server, the query may be that server's, and stays unverified.
+        unless_serving = [] if server.is_loopback else [_SERVING.is_stopped]
+        resolver_rules.append([was_for_server, *unless_serving, jump(_VERIFIED)])
+    scope_rules += [[_is_for(server), ACCEPT] for server in sorted(servers.foreign, key=str)]
     # The last rule is for unknown servers.
     if servers.is_full:  # no further foreign server can be listed, so all unknown servers are exempt
-        exempt.append([ACCEPT])
+        scope_rules.append([ACCEPT])
     else:  # exempt only TCP: such a connection may not be DNS, and DNS clients try UDP first
-        exempt.append([match(meta("l4proto"), "tcp"), ACCEPT])
-    return _replace({_SCOPE: exempt, _RESOLVERS: verified})
+        scope_rules.append([match(meta("l4proto"), "tcp"), ACCEPT])
+    return _replace({_SCOPE: scope_rules, _RESOLVERS: resolver_rules})
 
 
 def passthrough(servers: PassTo, program: int) -> list[Message]:
@@ -340,14 +343,15 @@ def passthrough(servers: PassTo, program: int) -> list[Message]:
         return _replace({_PASSTHROUGH: [], _REPLIES: []})
     if servers is PassTo.NEVER:
         return _replace({_PASSTHROUGH: _dropped_without_lease(), _REPLIES: []})
-    exempt = [*_OVER_UDP, {"xt bpf": program}, put(_ZONE, _DAEMON_ZONE), ACCEPT]
+    exempt_if_external = [*_OVER_UDP, {"xt bpf": program}, put(_ZONE, _DAEMON_ZONE), ACCEPT]
     if servers is PassTo.ALL:
         is_real_server = match(field("ip", "daddr"), FOR_HOST, "!=")  # only tulle answers at 127.0.53.53
-        return _replace({_PASSTHROUGH: [[is_real_server, *exempt]], _REPLIES: []})
+        return _replace({_PASSTHROUGH: [[is_real_server, *exempt_if_external]], _REPLIES: []})
     # ``PassTo.ANSWERING``: a reply adds its server to a set, and an ICMP error removes the server.
     answering = f"@{_ANSWERING.name}"
-    # The destination address and port of the query that an ICMP error quotes after its own 8 bytes.
-    quoted_server, quoted_port = transport(8 * 24, 32), transport(8 * 30, 16)
+    # After its own 8 bytes, an ICMP error quotes the query. The query's destination address is at byte 16 of
+    # its IP header, which has 20 bytes, and its destination port is at byte 2 of the UDP header.
+    quoted_server, quoted_port = transport(8 * (8 + 16), 32), transport(8 * (8 + 20 + 2), 16)
     add = {"set": {"op": "update", "elem": field("ip", "saddr"), "set": answering}}
     delete = {"set": {"op": "delete", "elem": quoted_server, "set": answering}}
     replies = [
@@ -355,7 +359,7 @@ def passthrough(servers: PassTo, program: int) -> list[Message]:
         [match(field("icmp", "type"), "destination-unreachable"), match(quoted_port, _DNS), delete],
     ]
     is_usable = match(field("ip", "daddr"), answering), match(field("ip", "saddr"), str(NO_ROUTE), "!=")
-    chains = {_PASSTHROUGH: [[*is_usable, *exempt]], _REPLIES: replies}
+    chains = {_PASSTHROUGH: [[*is_usable, *exempt_if_external]], _REPLIES: replies}
     return [*nft.encode(nft.contents(TABLE, chains=(), rules=(), sets=[_ANSWERING])), *_replace(chains)]
 
 
@@ -377,7 +381,10 @@ def _is_last_label(offset: int, longest: int) -> Iterator[list[Expression]]:
 
 
 def suspension(is_suspended: bool) -> list[Message]:
-    """The messages that begin or end a suspension, during which only probes are redirected."""
+    """The messages that begin or end a suspension, during which only probes are redirected.
+
+    As without a lease, queries for ``nearest.LABEL`` are dropped, and all others go to the original server.
+    """
     return _replace({_SUSPENDED: [[*_IF_NEAREST], [ACCEPT]] if is_suspended else []})
 
 
@@ -403,12 +410,13 @@ def _encoded(resolver: IPv4Address, ipv6: bool, zones: bool) -> Sequence[Message
     protocols = [_Protocol("ip", "ipv4", "icmp", resolver, destination=16, length=20)]
     if ipv6:
         protocols.append(_Protocol("ip6", "ipv6", "icmpv6", RESOLVER_6, destination=24, length=40))
-    chains, found = [*_CHAINS], [*_lease(protocols), *_redirection(protocols), *_source(protocols)]
+    chains = [*_CHAINS, _ZONES] if zones else [*_CHAINS]
+    found: list[Rule] = [("redirect", "", _UNLESS_DNS)]  # each is (chain, comment, expressions)
+    if zones:  # a query that passes through is in the daemon's zone, and must not be redirected
+        found.append(("redirect", "", [match(_ZONE, _DAEMON_ZONE), RETURN]))
+    found += [*_lease(protocols), *_redirection(protocols), *_source(protocols)]
     if zones:
-        chains.append(_ZONES)
-        # A query that passes through is in the daemon's zone, and must not be redirected.
-        found = [("redirect", "", [match(_ZONE, _DAEMON_ZONE), RETURN]), *found, *_zones(protocols)]
-    found.insert(0, ("redirect", "", _UNLESS_DNS))
+        found += _zones(protocols)
     timers = [_ALIVE.declare(running=True), _GRACE.declare(), _SERVING.declare()]
     return nft.encode(nft.contents(TABLE, chains, found, timers))
 
@@ -471,7 +479,8 @@ def _select(
 ) -> Iterator[Rule]:
     """The rules for ``chain`` that apply ``action`` to the queries that are to be redirected, and to probes.
 
-    Each item of ``queries`` is a list of conditions, such as ``_OVER_UDP``.
+    The chains ``zones`` and ``redirect`` both use these rules, so they select the same UDP queries. Each item
+    of ``queries`` is a list of conditions, such as ``_OVER_UDP``.
     """
 
     def while_leased(protocol: _Protocol, query: Sequence[Expression]) -> Iterator[Rule]:
@@ -492,7 +501,8 @@ def _select(
 def _source(protocols: Sequence[_Protocol]) -> Iterator[Rule]:
     """The rules that give packets to the host's server a source address by which it knows the container.
 
-    A redirected query that does not reach the chain ``verified`` also gets one of the ``UNVERIFIED_PORTS``.
+    The chain ``verified`` applies that source NAT with any port, and does not return. A redirected query that
+    does not reach it gets the same address, but one of the ``UNVERIFIED_PORTS``.
     """
     unverified = {"port": {"range": [UNVERIFIED_PORTS[0], UNVERIFIED_PORTS[-1]]}}
     for protocol in protocols:
@@ -500,8 +510,8 @@ def _source(protocols: Sequence[_Protocol]) -> Iterator[Rule]:
         elsewhere = match(field(protocol.name, "daddr"), str(protocol.server), "!=")
         yield "source", "", [elsewhere, RETURN]  # early, for speed
         is_direct = match(tracked_destination(protocol.name, "original"), str(protocol.server))
-        yield "source", "", [to_server, is_direct, jump(_VERIFIED)]  # its source NAT ends this chain
-        yield "source", "", [to_server, jump(_RESOLVERS)]
+        yield "source", "", [to_server, is_direct, jump(_VERIFIED)]  # it was not redirected
+        yield "source", "", [to_server, jump(_RESOLVERS)]  # jumps to ``verified`` if it was for a resolver
         for transport_name in ("udp", "tcp"):
             is_redirected = match(field(transport_name, "dport"), REDIRECTED_DNS)
             yield "source", "", [to_server, is_redirected, protocol.from_container(unverified)]

@@ -25,9 +25,10 @@ _MARK = "# Written by tulle, and removed by it when this namespace is detached.\
 
 
 THIS_MACHINE = "127.0.0.1"
-# The limits in resolv.conf(5):
+# The limits and defaults in resolv.conf(5):
 _MAX_SERVERS = 3
 _MAX_TIMEOUT, _MAX_ATTEMPTS, _MAX_DOTS = 30, 5, 15
+_DEFAULT_TIMEOUT, _DEFAULT_ATTEMPTS = 5, 2
 
 
 class ResolvConf(msgspec.Struct, frozen=True):
@@ -47,7 +48,8 @@ class ResolvConf(msgspec.Struct, frozen=True):
         timeout, attempts = self._number("timeout"), self._number("attempts")
         if timeout is None and attempts is None:
             return 0
-        return min(timeout or 5, _MAX_TIMEOUT) * min(attempts or 2, _MAX_ATTEMPTS)
+        seconds_each = min(timeout or _DEFAULT_TIMEOUT, _MAX_TIMEOUT)
+        return seconds_each * min(attempts or _DEFAULT_ATTEMPTS, _MAX_ATTEMPTS)
 
     @property
     def ndots(self) -> int:
@@ -95,7 +97,10 @@ def _address(text: str) -> Iterator[str]:
 
 
 def read(path: Path, flags: int = 0) -> ResolvConf:
-    """Read the file at ``path``; a missing one counts as empty. Raises OSError if it cannot be read."""
+    """Read the file at ``path``; a missing one counts as empty. Raises OSError if it cannot be read.
+
+    ``flags`` are for ``os.open``. Pass ``O_NOFOLLOW`` for a file that a container controls.
+    """
     try:
         return parse(read_text(path, flags))
     except FileNotFoundError:
@@ -107,9 +112,9 @@ class ResolvConfFile:
 
     def __init__(self, path: Path) -> None:
         self._path = path
-        self._stamp: tuple[int, ...] | None = None
+        self._stamp: tuple[int, ...] | None = None  # identifies the file's version; None until it is read
         self._content = ResolvConf()
-        self._error = ""
+        self._error = ""  # of the last attempt, so that it is logged only once
 
     def current(self) -> ResolvConf:
         """The current content, or the last known content while the file cannot be read."""
@@ -131,7 +136,7 @@ class ResolvConfFile:
         try:
             found = self._path.stat()
         except FileNotFoundError:
-            return ()
+            return ()  # the stamp of a missing file
         return found.st_dev, found.st_ino, found.st_mtime_ns, found.st_size
 
 
@@ -145,7 +150,8 @@ def search_domains(domain: str, host: ResolvConf) -> list[str]:
 def for_container(server: str, domain: str, host: ResolvConf) -> str:
     """The file for a container: our server, and our domain before the search domains of the host."""
     lines = [f"nameserver {server}", " ".join(["search", *search_domains(domain, host)])]
-    options = [option for option in host.options if option != "use-vc"]  # only for the queries of this host
+    # "use-vc" (DNS over TCP) is meant only for the queries of this host.
+    options = [option for option in host.options if option != "use-vc"]
     if options:
         lines.append(" ".join(["options", *options]))
     return _MARK + "\n".join(lines) + "\n"
@@ -163,7 +169,7 @@ def write_for_namespace(name: str, text: str, directory: Path = NETNS_DIRECTORY)
     if path_exists(path) and read_text(path) == text:
         return True
     path.parent.mkdir(parents=True, exist_ok=True)
-    replace_file(path, text.encode(), 0o644, sync=False)  # a container waits for this
+    replace_file(path, text.encode(), 0o644, sync=False)  # no fsync, because a container waits for this
     return True
 
 

@@ -22,9 +22,9 @@ MAX_PAYLOADS = 4096
 
 
 class _Payload(msgspec.Struct, frozen=True):
-    dialect: str
+    dialect: str  # the name of the encoding of the connection on which it arrived
     payload: bytes
-    at: float
+    at: float  # its arrival, on the monotonic clock
 
 
 class UnknownChannel:
@@ -55,7 +55,7 @@ class UnknownChannel:
             self._bytes += len(payload)
             self._forget(now)
         keys: Keys = frozenset((key,))
-        return Merged(keys, NO_KEYS if known else keys)
+        return Merged(received=keys, fresh=NO_KEYS if known else keys)
 
     def receive(self, dialect: str, payload: bytes, src: PeerName, now: Instant) -> None:
         """Ignore a unicast."""

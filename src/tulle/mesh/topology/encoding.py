@@ -29,9 +29,9 @@ from tulle.mesh.topology.topology import MAX_CONNECTIONS, MAX_PEERS, supersedes
 
 CHANNEL = "tulle-peers"
 
-_HEAD = Struct(">6sQQHBHI")
-_IPV4 = Struct(">QIH")
-_NAME_AND_FLAGS = Struct(">Q")
+_HEAD = Struct(">6sQQHBHI")  # a record's fields before the nickname
+_IPV4 = Struct(">QIH")  # a connection in form 0: ``_NAME_AND_FLAGS``, address, port
+_NAME_AND_FLAGS = Struct(">Q")  # the peer ID and the flags of a connection, as one number
 _NO_SHORT_ID = 0xFFFF
 _IPV4_FORM, _TEXT_FORM = 0, 1
 _OUTBOUND, _ESTABLISHED = 1, 2
@@ -89,25 +89,26 @@ class Descriptions:
         """The description that starts here, and the start of the next one."""
         if len(payload) - start < _HEAD.size:
             raise BadMessage("a description of a peer is cut off")
-        raw, uid, version, short_id, form, nickname_size, body_size = _HEAD.unpack_from(payload, start)
+        raw_name, uid, version, short_id, form, nickname_size, body_size = _HEAD.unpack_from(payload, start)
         end = start + _HEAD.size + nickname_size + body_size
         if end > len(payload):
             raise BadMessage("a description of a peer is cut off")
-        ours = self._known.get(int.from_bytes(raw, "big"))  # type: ignore[call-overload]
+        ours = self._known.get(int.from_bytes(raw_name, "big"))  # type: ignore[call-overload]
         if ours is not None and (ours.version, ours.uid, ours.short_id) == (version, uid, short_id):
             return ours, end  # the version that we have
-        head = _read_head(raw, uid, version, short_id)
+        head = _read_head(raw_name, uid, version, short_id)
         if ours is not None and not supersedes(head, ours):  # not newer, so the rest need not be parsed
-            return (head if supersedes(ours, head) else ours), end
+            is_older = supersedes(ours, head)  # otherwise it has the version that we have
+            return (head if is_older else ours), end
         record = payload[start:end]
-        peer = _read_rest(head, record, form, _HEAD.size + nickname_size)
+        peer = _read_rest(head, record, form, connections_at=_HEAD.size + nickname_size)
         self._cache(peer, record)
         return peer, end
 
 
-def _read_head(raw: bytes, uid: int, version: int, short_id: int) -> PeerSummary:
+def _read_head(raw_name: bytes, uid: int, version: int, short_id: int) -> PeerSummary:
     """A description without nickname and connections, which take most of the time to parse."""
-    name = _name(int.from_bytes(raw, "big"))
+    name = _name(int.from_bytes(raw_name, "big"))
     if SHORT_IDS <= short_id < _NO_SHORT_ID:
         raise BadMessage(f"the short id of peer {format_name(name)} has more than 12 bits")
     return PeerSummary(name, "", uid, version, None if short_id == _NO_SHORT_ID else short_id, ())
@@ -170,7 +171,7 @@ def _name(number: int) -> PeerName:
 
 def _write(peer: PeerSummary) -> bytes:
     nickname = peer.nickname.encode()
-    packed = [_packed_ipv4(connection.address) for connection in peer.connections]
+    packed = [_packed_ipv4(connection.address) for connection in peer.connections]  # None for other addresses
     form = _IPV4_FORM if all(packed) else _TEXT_FORM
     body = b"".join(
         _NAME_AND_FLAGS.pack(_name_and_flags(connection))
@@ -178,8 +179,8 @@ def _write(peer: PeerSummary) -> bytes:
         for connection, ipv4 in zip(peer.connections, packed, strict=True)
     )
     short_id = _NO_SHORT_ID if peer.short_id is None else peer.short_id
-    raw = peer.name.to_bytes(6, "big")
-    head = _HEAD.pack(raw, peer.uid, peer.version, short_id, form, len(nickname), len(body))
+    raw_name = peer.name.to_bytes(6, "big")
+    head = _HEAD.pack(raw_name, peer.uid, peer.version, short_id, form, len(nickname), len(body))
     return head + nickname + body
 
 

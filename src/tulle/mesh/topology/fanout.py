@@ -53,17 +53,18 @@ class Fanout:
         if name not in self._failed:
             return set()
         listed = self._failed[name] & self._topology.peers[name].neighbours
-        return {other for other in listed if not self._topology.graph.is_mutual(name, other)}
+        is_established_at_both_ends = self._topology.graph.is_mutual
+        return {other for other in listed if not is_established_at_both_ends(name, other)}
 
     def targets(self, sender: PeerName | None) -> set[PeerName]:
         """The neighbours to which we forward a change from ``sender`` (None: our own change)."""
-        natives = self._links.natives()
+        natives = self._links.natives()  # our tulle neighbours
         weave_peers = self._links.up.keys() - natives
         chosen = natives  # for our own change, or a change from Weave Net
         if sender in natives:
             linked_to_sender = self.neighbours_of(sender)
-            candidates = self._topology.graph.mask(natives & linked_to_sender)
-            chosen = {name for name in natives - linked_to_sender if self._is_our_turn(name, candidates)}
+            forwarders = self._topology.graph.mask(natives & linked_to_sender)
+            chosen = {name for name in natives - linked_to_sender if self._is_our_turn(name, forwarders)}
         if weave_peers:
             random = random_neighbours(self._routes, self._rng, self._links.up.keys(), sender)
             chosen |= weave_peers.intersection(random)
@@ -75,8 +76,8 @@ class Fanout:
         if sender not in natives:  # our own change, or a change from Weave Net, goes to all tulle neighbours
             return True
         linked_to_sender = self.neighbours_of(sender)
-        candidates = self._topology.graph.mask((natives & linked_to_sender) - {neighbour})
-        return neighbour not in linked_to_sender and self._is_our_turn(neighbour, candidates)
+        forwarders = self._topology.graph.mask((natives & linked_to_sender) - {neighbour})
+        return neighbour not in linked_to_sender and self._is_our_turn(neighbour, forwarders)
 
     def neighbours_of(self, name: PeerName | None) -> set[PeerName]:
         """The peers that this peer has connections to, except over failed links."""
@@ -88,17 +89,17 @@ class Fanout:
         descriptions directly."""
         return frozenset(names) - self.neighbours_of(name)
 
-    def _is_our_turn(self, neighbour: PeerName, candidates: int) -> bool:
+    def _is_our_turn(self, neighbour: PeerName, forwarders: int) -> bool:
         """Whether we are one of the peers that forward changes to this neighbour.
 
-        ``candidates`` is a bit set of our tulle neighbours that have got the change from its sender too, and
-        so could forward it instead of us. The candidates are sorted in a different order for each neighbour,
+        ``forwarders`` is a bit set of our tulle neighbours that have got the change from its sender too, and
+        so could forward it instead of us. The forwarders are sorted in a different order for each neighbour,
         which distributes the work. All peers compute the same order, so at least one forwards the change.
         """
         graph = self._topology.graph
         ours = _rank(self._me, neighbour)
         failed = graph.mask(self._failed_neighbours(neighbour))
-        with_working_link = candidates & graph.connections(neighbour) & ~failed
+        with_working_link = forwarders & graph.connections(neighbour) & ~failed
         before_us = 0
         for bit in bits(with_working_link):
             if _rank(graph.names[bit], neighbour) < ours:

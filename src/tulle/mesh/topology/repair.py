@@ -61,14 +61,14 @@ class MissingPeers:
         if not natives:  # there is no tulle neighbour to ask
             return
         for name in missing[:MAX_REQUESTED]:
-            hop = self._routes.unicast_all.get(name)
+            hop = self._routes.unicast_all.get(name)  # the next hop for gossip
             self._request(hop if hop in natives else self._rng.choice(natives), name)
 
     def _missing(self) -> set[PeerName]:
         """The peers whose descriptions are missing.
 
         They include peers that are known only from a handshake, and whose link closed before they described
-        themselves.
+        themselves. Until then, such a peer has version 0.
         """
         undescribed = {name for name, peer in self._topology.peers.items() if peer.version == 0}
         return self._topology.placeholders | (undescribed - self._links.up.keys() - {self._topology.me.name})

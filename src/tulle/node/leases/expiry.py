@@ -7,7 +7,7 @@ overdue hosts. The removal has three steps, and each waits until all permanent h
 
 1. The host is overdue. Its sponsors mark the lease as ended. A permanent host that has stored this never
    renews the lease again.
-2. The lease has ended, and the host is still overdue, so no grant is valid any more. The coordinator, the
+2. The lease has ended, and the host is still overdue, so no renewal is valid any more. The coordinator, the
    permanent host with the lowest peer ID, takes over its addresses.
 3. The lease has ended, and the host has no addresses. Its sponsors withdraw the lease, so it can join again.
 
@@ -61,7 +61,7 @@ class Expiry:
         before, self._last_contact = self._last_contact, {}
         self._overdue, self.due = [], math.inf
         for name, host in view.ephemeral.items():
-            is_here = host.is_active and name in reachable
+            is_here = host.is_active and name in reachable  # active: it has not left, nor has its lease ended
             # ``min`` turns the inf of a host that was reachable until now into the current time.
             contact = math.inf if is_here else min(before.get(name, now.mono), now.mono)
             self._last_contact[name] = contact
@@ -92,14 +92,13 @@ class Expiry:
         if self._members.own.public not in view.present:  # this host is not a permanent member
             return
         agreed = self._agreed(self._report())
-        for name, statement_id in self._sponsor.statement_ids().items():
-            host, verdict = view.ephemeral.get(name), agreed.get(name)
-            # ``verdict.ended``: no permanent host renews the lease. ``verdict.blocks``: a digest of the
-            # ephemeral host's address ranges; empty if it has none.
+        for name, statement_id in self._sponsor.statement_ids().items():  # the leases that this host sponsors
+            host = view.ephemeral.get(name)  # None: the membership has no such ephemeral host
+            verdict = agreed.get(name)  # None: it is not overdue everywhere, or the reports differ
             has_ended_without_addresses = verdict is not None and verdict.ended and not verdict.blocks
             if host is None or has_ended_without_addresses:
                 self._sponsor.withdraw(statement_id)  # step 3
-            elif verdict is not None or host.lease.ended:
+            elif verdict is not None or host.lease.ended:  # ``lease.ended``: it is expelled for any reason
                 self._sponsor.end(name)  # step 1
         if self._me == view.coordinator:
             # Step 2.
@@ -107,6 +106,11 @@ class Expiry:
             self._sponsor.adopt()  # take over the leases that former members sponsored
 
     def _report(self) -> Overdue:
+        """Publish and return this host's report, which has a *verdict* on each overdue host:
+
+        - ``ended``: all its sponsors have marked the lease as ended, so this host never renews it.
+        - ``blocks``: a digest of its address ranges; empty if it has none.
+        """
         view = self._members.view
         hosts = {
             int(name): OverdueHost(
@@ -114,8 +118,11 @@ class Expiry:
             )
             for name in self._overdue[:MAX_REPORTED]
         }
-        # The digest lets readers check that the author knew the same permanent hosts.
-        report = Overdue(blake2b(marks(view.present), digest_size=8).digest(), hosts) if hosts else Overdue()
+        if hosts:
+            # This digest of the permanent hosts' keys lets readers check that the author knew the same hosts.
+            report = Overdue(members=blake2b(marks(view.present), digest_size=8).digest(), hosts=hosts)
+        else:
+            report = Overdue()
         self._sponsor.report(report)
         return report
 
@@ -123,7 +130,8 @@ class Expiry:
         """The overdue hosts that all permanent hosts report exactly as this host does."""
         if not own.hosts or self.waits_for():
             return {}
-        reports = [self._sponsor.report_of(key) for key in self._members.view.keys.values()]
+        permanent_host_keys = self._members.view.keys.values()
+        reports = [self._sponsor.report_of(key) for key in permanent_host_keys]
         return {
             PeerName(name): verdict
             for name, verdict in own.hosts.items()

@@ -28,6 +28,7 @@ class RuntimeConfig(msgspec.Struct, rename="camel"):
         return _any_case(self.bandwidth).get(f"{direction}rate", 0)
 
     def aliases_on(self, network: str) -> list[str]:
+        """The aliases for this network. If Podman 4 lists only other networks, the aliases of all of them."""
         if isinstance(self.aliases, list):
             return self.aliases
         return self.aliases.get(network, [alias for names in self.aliases.values() for alias in names])
@@ -39,7 +40,10 @@ class RuntimeConfig(msgspec.Struct, rename="camel"):
         return {in_result: given[name] for name, in_result in names.items() if given.get(name)}
 
     def refusal(self, limits_bandwidth: bool, lacks_portmap: bool) -> str:
-        """The error message for a field that tulle cannot apply; "" if it can apply all fields."""
+        """The error message for a field that tulle cannot apply; "" if it can apply all fields.
+
+        ``limits_bandwidth``: tulle can apply a bandwidth limit, which it does only on Kubernetes nodes.
+        """
         if self.port_mappings and lacks_portmap:
             return "no port can be published without the CNI plugin portmap; install it, as in /opt/cni/bin"
         if (self.rate("ingress") or self.rate("egress")) and not limits_bandwidth:

@@ -1,4 +1,7 @@
-"""Scenarios: network partitions."""
+"""Scenarios: network partitions.
+
+``Converge(90)`` checks that the hosts that can reach each other agree within 90 seconds.
+"""
 
 from itertools import pairwise
 
@@ -95,7 +98,7 @@ def one_of_five_alone(plan: Plan) -> None:
         plan.launch(plan.rng.choice(others), f"others{number}")
         plan.wait(plan.rng.random())
     plan.end_some()
-    plan.do(Converge(90), AllGranted(local=0.9))
+    plan.do(Converge(90), AllGranted(local=0.9))  # at least 90% of the allocations need no message
     plan.do(Heal(), Converge(90), NoErrors())
 
 
@@ -104,10 +107,12 @@ def two_families(plan: Plan) -> None:
     """Some hosts have IPv4, some IPv6 and some both. The network is partitioned for one family or both: all
     hosts with any path between them reach each other, over the other family or over relays."""
     size = plan.rng.randrange(4, 8)
-    kinds = {host: plan.rng.choice(("4", "6", "46")) for host in range(2, size + 1)} | {1: "46"}
-    chosen = {kind: tuple(sorted(host for host, has in kinds.items() if has == kind)) for kind in ("6", "46")}
+    # The IP versions of each host; "46" is both.
+    families = {1: "46"} | {host: plan.rng.choice(("4", "6", "46")) for host in range(2, size + 1)}
+    only_ipv6 = tuple(host for host, family in families.items() if family == "6")
+    dual_stack = tuple(host for host, family in families.items() if family == "46")
     frames, sleeve = plan.rng.random() < 0.3, plan.rng.random() < 0.3
-    plan.cluster(Settings(hosts=size, ipv6=chosen["6"], both=chosen["46"], frames=frames, sleeve=sleeve))
+    plan.cluster(Settings(hosts=size, ipv6=only_ipv6, both=dual_stack, frames=frames, sleeve=sleeve))
     for host in plan.hosts:
         plan.launch(host, "all")
     plan.do(Converge(90), AllGranted(), Resolves("all", size))

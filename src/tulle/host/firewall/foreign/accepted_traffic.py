@@ -30,7 +30,11 @@ from tulle.networks.ipv6 import PREFIX
 
 @dataclass(frozen=True, slots=True)
 class AcceptedTraffic:
-    """The kinds of traffic that tulle has on this host. The methods return the accept rules for them."""
+    """The kinds of traffic that tulle has on this host. The methods return the accept rules for them.
+
+    Their ``hook`` and ``family`` describe the other firewall's base chain, such as "forward" and "ip6". The
+    ``internal`` rules go to the start of that chain, and the ``external`` rules before a deny.
+    """
 
     bridge: str
     exposed: tuple[IPv4Network, ...] = ()  # the subnets in which the host has an address (``daemon expose``)
@@ -45,10 +49,12 @@ class AcceptedTraffic:
 
     @classmethod
     def of(cls, config: FirewallConfig, wanted: Wanted) -> AcceptedTraffic:
-        """The traffic that tulle's own table accepts."""
+        """The traffic that tulle's own table accepts. ``config`` and ``wanted`` are that table's inputs."""
         networks = {exposed.address.network for exposed in wanted.exposed}
-        forwards = bool(wanted.routed.networks) or wanted.publishes or wanted.has_clients
-        routed = config.gateway is not None and forwards
+        has_egress = bool(wanted.routed.networks)
+        forwards = has_egress or wanted.publishes or wanted.has_clients  # VPN clients
+        can_be_gateway = config.gateway is not None
+        routed = can_be_gateway and forwards
         exposed, sources = tuple(sorted(networks)), tuple(_sources(config, wanted))
         return cls(config.bridge, exposed, routed, config.has_pods, config.wireguard, sources=sources)
 
@@ -118,11 +124,11 @@ class AcceptedTraffic:
         if self.egress_lists and not has_list:
             rules.append(_accept(f"egress from {bridge}", _from(bridge), _mark(marks.LISTED_EGRESS)))
         # An exposed host routes without marks. So these rules accept all packets, except those whose mark
-        # leaves the decision to other rules.
+        # leaves the decision to other rules: those of another bridge of this host, or the allowlist.
         if exposed:
             excepted = [marks.OTHER_BRIDGE, *([marks.LISTED_EGRESS] if has_list else ())]
-            others = (_mark(mark, negated=True) for mark in excepted)
-            rules.append(_accept(f"out of {bridge}", _from(bridge), *others))
+            not_excepted = (_mark(mark, negated=True) for mark in excepted)
+            rules.append(_accept(f"out of {bridge}", _from(bridge), *not_excepted))
         rules += [
             _accept(
                 f"into {subnet}",
@@ -145,7 +151,7 @@ def _sources(config: FirewallConfig, wanted: Wanted) -> Iterator[Source]:
     """The sources for which reverse-path rules need an exception. Pods need none: a node has a route to them.
     VPN clients have addresses of container networks, but arrive through WireGuard."""
     if config.wireguard:
-        yield Source(config.wireguard, INSIDE, is_tunnel=True)
+        yield Source(config.wireguard, INSIDE, is_tunnel=True)  # the hosts' addresses inside WireGuard
     if config.gateway is None or config.has_pods:
         return
     container_range = [] if config.gateway.inside is None else [config.gateway.inside]
@@ -153,7 +159,7 @@ def _sources(config: FirewallConfig, wanted: Wanted) -> Iterator[Source]:
     vpn_link = config.wireguard if wanted.has_clients else ""
     for link in filter(None, (config.bridge, vpn_link)):
         yield from (Source(link, subnet) for subnet in subnets)
-        yield Source(link, PREFIX)
+        yield Source(link, PREFIX)  # the containers' IPv6 addresses
 
 
 def _accept(comment: str, *conditions: Condition) -> ForeignRule:

@@ -25,6 +25,9 @@ class Unverified(UserError):
 class ServerTls:
     """The proxy's TLS context, from its own options or the engine's. It is reloaded when its files change.
 
+    The engine's options are copied if the proxy has no TLS options and no ``--no-detect-tls``
+    (``detect_tls``).
+
     Raises UserError for unusable files.
     """
 
@@ -33,18 +36,18 @@ class ServerTls:
         self._options = options  # the options in effect: ``_own``, or a copy of the engine's
         self._context = server_context(options)
         self._loaded: list[int] = []
-        """The change times of the files at the last reload."""
+        """The change times of the files at the last reload; empty before the first."""
         self._engine: tuple[Path, str] | None = None
-        """The process of the dockerd whose options were copied, and its start time."""
+        """The /proc directory of the dockerd whose options were copied, and its start time."""
 
     def may_serve(self) -> bool:
         """Whether the proxy may accept TCP clients.
 
         The TLS options must be current. They must also verify clients, unless the user has opted out of that.
         """
-        return self._is_known() and bool(self._options.tlscacert or self._own.may_admit_anybody)
+        return self._has_current_options() and bool(self._options.tlscacert or self._own.may_admit_anybody)
 
-    def _is_known(self) -> bool:
+    def _has_current_options(self) -> bool:
         """Whether the TLS options are current. Options that were copied from dockerd expire when it exits."""
         if not self._own.detect_tls:
             return True
@@ -55,7 +58,7 @@ class ServerTls:
 
     async def follow_engine(self, engine_socket: str) -> None:
         """Copy dockerd's TLS options if needed. Raises UserError if ``may_serve`` is still false."""
-        if not self._is_known():
+        if not self._has_current_options():
             await self._copy(engine_socket)
         if not self.may_serve():
             whose = "Docker's TLS settings, which it copies," if self._own.detect_tls else "its TLS settings"
@@ -65,6 +68,7 @@ class ServerTls:
         process = await asyncio.to_thread(find_engine, engine_socket)
         if process is None or (started := start_time(process)) is None:
             raise UserError(f"no dockerd process that serves {engine_socket} was found")
+        # By option name, only those that are set. ``usable_here`` makes the paths valid for this process.
         copied = await asyncio.to_thread(tls_of, process, usable_here=True)
         # The engine uses TLS if it has --tls or --tlsverify, or both a certificate and a key.
         has_tls = copied.keys() & {"tls", "tlsverify"} or copied.keys() >= {"tlscert", "tlskey"}
@@ -73,11 +77,13 @@ class ServerTls:
         options = ProxyOptions(**copied) if has_tls else ProxyOptions()
         self._context, self._options, self._engine = server_context(options), options, (process, started)
         # Without a CA and without the user's consent, the proxy does not listen at all.
-        if options.tlscacert or not self._own.may_admit_anybody:
-            failures.resolved(Code.PROXY_OPEN)
-        else:  # warn, because the user may believe that Docker's settings protect the proxy
+        admits_everybody = not options.tlscacert and self._own.may_admit_anybody
+        work = Code.PROXY_OPEN  # identifies the warning in ``failures``
+        if admits_everybody:  # warn, because the user may believe that Docker's settings protect the proxy
             effect, cause = "every TCP client of the Docker API proxy is root", "it verifies no certificates"
-            failures.report(Code.PROXY_OPEN, Code.PROXY_OPEN, effect, cause, GIVE_TLS)
+            failures.report(work, Code.PROXY_OPEN, effect, cause, remedy=GIVE_TLS)
+        else:
+            failures.resolved(work)
 
     def current(self) -> ssl.SSLContext | None:
         """The context for a new connection, reloaded if its files have changed; None: no TLS."""

@@ -7,7 +7,8 @@ does not finish. Containers that start concurrently on one network cannot be tol
 addresses, unless they are replicas of one service.
 
 A ``Holder`` is the last container that had an address. Its *successor* is that container after a restart, or
-its replacement. A ``Summary`` is a container in Docker's list, and is ``alive`` while it has processes.
+its replacement. A ``Summary`` is a container in Docker's list, and is ``alive`` while it has processes. A
+container is taken to be *locked* while its inspection is unfinished.
 
 Without a name from Docker, ``predecessor`` takes these steps:
 
@@ -81,7 +82,9 @@ class Requester:
 
         ``holders`` have the latest first. ``name``: the requester's name, if Docker has told it.
         """
-        if not name:  # no client has outlived a removed network, so its holders are not worth a search
+        # A holder is expired if its network was removed. No client has outlived the network, so such a holder
+        # is not worth a search.
+        if not name:
             holders = [holder for holder in holders if not holder.is_expired]
         if not holders or (not name and self._is_still_ambiguous(network, holders)):
             return None
@@ -92,20 +95,23 @@ class Requester:
                     startable = await self._engine.startable_containers(name)
                     named = [summary for summary in startable if summary.name == name]
                     return _common_predecessor(holders, named)
-                mounted_ids = await self._mounted_and_not_on(network)  # step 1
+                # Step 1. ``mounted`` stays empty if no mounts are known, or too many to list.
+                mounted_ids = await self._mounted_and_not_on(network)
                 if self._are_many_returning(network, holders, mounted_ids):
                     return None
                 can_list_mounted = 0 < len(mounted_ids) <= MAX_LISTED
                 mounted = await self._engine.containers_among(mounted_ids) if can_list_mounted else []
                 listed = mounted or await self._engine.startable_containers()
+                # Step 2.
                 candidates = _candidates(holders, [summary for summary in listed if not summary.alive])
                 if self._cannot_be_told_apart(network, holders, mounted):
                     return None
             async with asyncio.timeout(TIMEOUT):
-                if not mounted:  # then most candidates are not starting
+                if not mounted:  # most candidates are not starting, so keep only the locked ones
+                    # The first call starts the inspections, and the second gives the last one some more time.
                     await inspections.locked(candidates, LOCKED_AFTER, at_most=1)
                     candidates = await inspections.locked(candidates, LAST_LOCKED_AFTER, at_most=0)
-                if not candidates:  # step 2
+                if not candidates:
                     return None
                 containers = mounted or await self._engine.containers()
                 requesters = await self._possible_requesters(network, containers, inspections)  # step 3
@@ -146,6 +152,7 @@ class Requester:
             mounted -= {
                 self._inventory.id_of(endpoint)
                 for endpoint in self._endpoints.on(network)
+                # On a Docker network, and with a known network namespace.
                 if endpoint.engine.moves_interface and endpoint.container.reference
             }
         return mounted
@@ -153,6 +160,7 @@ class Requester:
     def _are_many_returning(self, network: Network, holders: Sequence[Holder], mounted: set[str]) -> bool:
         """Whether many services wait for an address, as in ``docker compose restart``. This asks nothing of
         Docker, whose list would take longer with each of them, while all others wait."""
+        # The replicas of a service count once. A container without a service counts as one service.
         services = {each.service or each.container_id for each in holders if each.container_id in mounted}
         # Each undescribed endpoint belongs to a mounted container that no longer waits.
         return len(services) >= MANY and len(services) - self._count_undescribed(network) >= MANY
@@ -220,9 +228,10 @@ class _Inspections:
         self._tasks: dict[str, asyncio.Task[None]] = {}
 
     async def locked(self, container_ids: Collection[str], timeout: float, at_most: int) -> list[str]:
-        """Wait until ``at_most`` so many inspections are unfinished, or for the ``timeout``. Returns the
-        containers of the unfinished inspections. A later call continues with the same inspections. Raises
-        EngineUnreachable.
+        """Inspect these containers, and return those whose inspections are still unfinished.
+
+        Waits until no more than ``at_most`` are unfinished, or for the ``timeout``. A later call continues
+        with the same inspections. Raises EngineUnreachable.
         """
         for ident in container_ids:
             if ident not in self._tasks:
@@ -286,6 +295,9 @@ def _may_join(container: Summary, network: Network, veths: set[str]) -> bool:
     if container.alive:
         places = container.networks.values()
         return veths.isdisjoint(veth_of(place.endpoint) for place in places if place.endpoint)
-    return any(
-        name.startswith(network.name) or set(name) <= set(string.hexdigits) for name in container.networks
-    )
+    return any(name.startswith(network.name) or _may_be_id(name) for name in container.networks)
+
+
+def _may_be_id(name: str) -> bool:
+    """Whether Docker may have listed a network by its id, in which case it can be any network."""
+    return set(name) <= set(string.hexdigits)

@@ -78,8 +78,9 @@ def plan(
     ``starting``: the Docker IDs of the networks on which a container is about to start.
     """
     kept = _kept(copies, with_containers)
-    spared = {copy for copy in copies if copy.state in REPLACEABLE and copy.docker_id in starting}
-    present = {copy.network_id for copy in kept | spared if copy.state is not State.MISNAMED}
+    replaced_later = {copy for copy in copies if copy.state in REPLACEABLE and copy.docker_id in starting}
+    # A misnamed copy stays only for its containers, so its network needs a copy with the right name too.
+    present = {copy.network_id for copy in kept | replaced_later if copy.state is not State.MISNAMED}
     missing = {
         name: network
         for name, network in cluster.items()
@@ -87,7 +88,7 @@ def plan(
     }
     actions: list[Action] = []
     for copy in copies:
-        if copy.state is State.JUST_REMOVED or copy in spared:
+        if copy.state is State.JUST_REMOVED or copy in replaced_later:
             actions.append(Wait(copy.docker_id))
         elif copy not in kept:
             actions.append(Remove(copy.docker_id))
@@ -135,14 +136,17 @@ def compare(
     """Whether a copy is CURRENT, apart from its name, or why the engine must remove or replace it.
 
     ``is_used``: a container of this host is on the network. ``had_endpoint``: one has joined this copy.
-    ``own_name``: this host's name as an ``engine``. ``record.own_ipam``: the copy has tulle's IPAM driver.
+    ``ip_ranges``: see ``_may_collide``. ``own_name``: this host's name as in ``network.engine``, which is the
+    one host whose Docker Engine may allocate addresses itself.
     """
     network = channel.live.get(record.network_id)
-    if network is None or network.range != record.subnet:
+    if network is None or network.range != record.subnet:  # it was removed, or has another subnet
         return State.OUTDATED
     if channel.find(network.name) is not network and not is_used:
         return State.OUTDATED  # another network has this name on all hosts
-    if record.own_ipam or (had_endpoint and is_used):  # Docker would not remove a copy that is in use
+    if record.own_ipam:  # the copy has tulle's IPAM driver, not Docker's
+        return State.CURRENT
+    if had_endpoint and is_used:  # Docker would not remove a copy that is in use
         return State.CURRENT
     if network.engine != own_name:
         return State.OUTDATED  # Docker's IPAM driver may allocate only in the engine that created the network
@@ -153,7 +157,8 @@ def _may_collide(network: Network, ip_ranges: Sequence[IPv4Network], channel: Ne
     """Whether Docker's IPAM driver could choose the address of a container on another host.
 
     It chooses from the ``ip_ranges``, or else the lowest addresses. Other hosts allocate from the upper half
-    of the network's pool.
+    of the network's ``pool``, the part of its subnet (``range``) from which tulle chooses. They also
+    advertise addresses that they hold (``held_elsewhere``), which can be anywhere in the subnet.
     """
     pool = network.pool
     if pool.num_addresses < MIN_POOL_SIZE:  # other hosts allocate nothing
@@ -164,6 +169,6 @@ def _may_collide(network: Network, ip_ranges: Sequence[IPv4Network], channel: Ne
         lowest = lower_half
     ranges_are_in_lower_half = all(subnet.subnet_of(lower_half) for subnet in ip_ranges)  # True without any
     reaches_upper_half = pool == network.range and not ranges_are_in_lower_half
-    if reaches_upper_half and channel.hosts.users(network):
+    if reaches_upper_half and channel.hosts.users(network):  # some host runs containers on the network
         return True
     return any(address in lowest for address in channel.hosts.held_elsewhere(network))

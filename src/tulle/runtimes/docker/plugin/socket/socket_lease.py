@@ -4,6 +4,11 @@ The responder is started if none runs, and passes the file descriptor over a sec
 connection closes, even by a crash of the daemon, the responder serves Docker again. If the responder exits
 instead, the daemon keeps serving, and renews the lease with the next responder.
 
+Throughout this module, two pairs of names stand for these two sockets:
+
+- ``path`` is the plugin's socket file, and ``listener`` the borrowed socket that listens there for Docker.
+- ``lease`` is the responder's own socket file, and ``lender`` this process's connection to it.
+
 Docker finds a driver by the name of its socket. The responder has bound one of the ``driver_names``, and the
 other name is a symbolic link, which Docker follows (``LocalRegistry.Plugin`` in moby 28's pkg/plugins).
 """
@@ -35,16 +40,13 @@ _TIMEOUT = 10.0
 
 
 class Lease:
-    """The borrowed socket. It returns to the responder when this process exits, or with ``give_back``.
-
-    ``listener`` listens for Docker at ``path``. ``lender`` is connected to the responder's socket, ``lease``.
-    """
+    """The borrowed socket. It returns to the responder when this process exits, or with ``give_back``."""
 
     def __init__(self, path: Path, lease: Path, listener: socket.socket, lender: socket.socket) -> None:
         self._path, self._lease_path = path, lease
         self.listener = listener
         self._lender = lender
-        self._inodes = _inodes_of(path)
+        self._inodes = _inodes_of(path)  # at the time of borrowing
         self._is_watched = False
         self.lock()
 
@@ -53,7 +55,8 @@ class Lease:
 
     def is_valid(self) -> bool:
         """False if the socket's file was removed or replaced, or if ``watch`` saw the responder exit."""
-        return self._lender.fileno() >= 0 and all(self._inodes) and self._inodes == _inodes_of(self._path)
+        is_connected = self._lender.fileno() >= 0
+        return is_connected and all(self._inodes) and self._inodes == _inodes_of(self._path)
 
     def watch(self, on_exit: Callable[[], None]) -> None:
         """Call ``on_exit`` when the current responder exits."""
@@ -128,18 +131,20 @@ async def _request(path: Path, lease: Path) -> tuple[socket.socket, socket.socke
         lender = await _connect(lease)
     if lender is None:
         raise UserError(f"Docker's plugin socket {path} is not available", 503)
-    listener = await asyncio.to_thread(_received, lender)  # the socket, or the reason why there is none
-    if isinstance(listener, socket.socket):
+    received = await asyncio.to_thread(_received, lender)
+    if isinstance(received, socket.socket):
         try:
-            _link_names(path, Path(listener.getsockname()))
+            _link_names(path, bound=Path(received.getsockname()))
         except OSError as error:
-            listener.close()
-            listener = str(error)
+            received.close()
+            reason = str(error)
         else:
-            return listener, lender
+            return received, lender
+    else:
+        reason = received  # "" if another daemon has the socket
     lender.close()
-    if listener:  # the reason, instead of a socket
-        raise UserError(f"Docker's plugin socket {path} is not available: {listener}", 503)
+    if reason:
+        raise UserError(f"Docker's plugin socket {path} is not available: {reason}", 503)
     raise UserError(f"another daemon serves Docker's plugin socket {path}; an engine can have only one", 409)
 
 
@@ -149,6 +154,7 @@ def _paths_of(path: Path) -> list[Path]:
 
 
 def _inodes_of(path: Path) -> list[int]:
+    """The inode number of each of the ``_paths_of`` the socket; 0 for a missing file."""
     return [inode_of(str(each)) for each in _paths_of(path)]
 
 
@@ -187,6 +193,7 @@ def _received(lender: socket.socket) -> socket.socket | str:
 
 def _start(path: Path, lease: Path) -> None:
     """Start the responder, which continues in the background when the daemon stops."""
+    # With -ISE, Python ignores its environment variables and site-packages. The responder needs neither.
     command = [sys.executable, "-ISE", str(_RESPONDER), str(path), str(lease)]
     try:
         done = subprocess.run(command, capture_output=True, text=True, timeout=_TIMEOUT, check=False)
