@@ -52,7 +52,7 @@ class ProxyOptions:
 
 
 def hostname_match(pattern: str) -> str:
-    """Check a regular expression. Raises UserError."""
+    """Validate a value for ``ProxyOptions.hostname_match``, and return it. Raises UserError."""
     try:
         re.compile(pattern)
     except (re.error, ValueError, OverflowError, RecursionError) as error:
@@ -69,10 +69,11 @@ def derived_hostname(options: ProxyOptions, name: str, labels: dict[str, str]) -
     name = labels.get(options.hostname_from_label) or name
     if not name:
         return ""
-    result, last_end = "", None
+    result, last_end = "", None  # None before the first match; as the start of a slice, it means 0
     for match in re.finditer(options.hostname_match, name):
         if match.start() == match.end() == last_end:
-            continue  # an empty match directly after another match
+            # An empty match directly after another. "(.*)" has one, and would be replaced a second time.
+            continue
         result += name[last_end : match.start()] + _expanded(options.hostname_replacement, match)
         last_end = match.end()
     return result + name[last_end:]

@@ -8,7 +8,8 @@ Several hosts may leave concurrently, and hand their ranges to each other. So a 
    has given to this host. And the peer now knows that this host is leaving, so it will give it no more.
 3. It stops waiting ``CONFIRM_TIMEOUT`` after its last handover.
 
-A ring *entry* is one range with its owner and version; its ``token`` is the range's first address.
+A ring *entry* is one range with its owner (``peer``) and version; its ``token`` is the range's first address.
+A peer's ring *shows* an entry if it has that token with the same or a later version.
 """
 
 import math
@@ -31,10 +32,11 @@ MAX_ASKED = 64
 
 
 class HandoverResult(msgspec.Struct, frozen=True):
-    """Result of leaving. ``recipient`` got the ranges; None if no peer is reachable, and this peer remains
-    their owner.
+    """Result of leaving.
 
-    ``confirmed``: the recipient has confirmed that it owns the ranges, or there was nothing to give.
+    - ``recipient`` got the ranges. It is None if there was nothing to give, or if no suitable peer is
+      reachable, and this peer remains their owner.
+    - ``confirmed``: the recipient has confirmed that it owns the ranges, or there was nothing to give.
     """
 
     recipient: PeerName | None
@@ -58,7 +60,7 @@ class Handover:
         """
         self._owned, self._directory, self._journal = owned, directory, journal
         self._exchange_rings, self._ownership_changed = exchange_rings, ownership_changed
-        self._tickets: list[int] = []  # the waiting requests to leave, which ``journal`` responds to
+        self._tickets: list[int] = []  # the numbers of the requests to leave that wait for their result
         self._departed: set[PeerName] = set()
         """The peers that have left too, or were removed, since our handover began."""
         self._recipient: PeerName | None = None
@@ -73,7 +75,7 @@ class Handover:
         self.started = False
 
     def start(self, ticket: int, now: Instant) -> None:
-        """Give everything away; the response comes through the journal."""
+        """Give everything away. The result is the journal's event ``Done`` with this ticket."""
         self.started = True
         self._tickets.append(ticket)
         self._departed.clear()
@@ -90,22 +92,29 @@ class Handover:
             return
         earlier = {entry.token: entry for entry in before.entries}
         for entry in self._owned.ring.entries:
-            was = earlier.get(entry.token, entry)
-            # A version rises this far only if the previous owner has left or was removed. Stop waiting
-            # for that owner's confirmation.
-            if was.peer != entry.peer and entry.version - was.version >= TAKEOVER_STEP:
-                self._departed.add(was.peer)
+            previous = earlier.get(entry.token, entry)
+            # A version rises this far only if the previous owner has left or was removed. That owner will not
+            # confirm this entry any more, and must get no further ranges.
+            if previous.peer != entry.peer and entry.version - previous.version >= TAKEOVER_STEP:
+                self._departed.add(previous.peer)
                 self._unconfirmed_entries.pop(entry.token, None)
         if self._has_ranges_to_give():
             self._hand_over(now)
 
     def ring_received(self, peer: PeerName, theirs: Ring | None) -> None:
-        """Note what a peer's ring confirms, and finish if nothing is left. The ring was merged already."""
-        known = {} if theirs is None else {entry.token: entry.version for entry in theirs.entries}
+        """Note what a peer's ring confirms, and finish if nothing is left.
+
+        ``theirs`` was merged already. It is None if the peer has no ring.
+        """
+        versions = {} if theirs is None else {entry.token: entry.version for entry in theirs.entries}
+
+        def is_shown(entry: Entry) -> bool:
+            return versions.get(entry.token, -1) >= entry.version
+
         for token, entry in list(self._unconfirmed_entries.items()):
-            if entry.peer == peer and known.get(token, -1) >= entry.version:
+            if entry.peer == peer and is_shown(entry):
                 del self._unconfirmed_entries[token]
-        if all(known.get(token, -1) >= entry.version for token, entry in self._handed_over.items()):
+        if all(map(is_shown, self._handed_over.values())):
             self._unconfirmed_peers.discard(peer)
         if not (self._unconfirmed_entries or self._unconfirmed_peers or self._has_ranges_to_give()):
             self._finish(confirmed=True)
@@ -128,7 +137,7 @@ class Handover:
             self._finish(confirmed=False)
             return
         mine = {entry.token for entry in self._owned.ring.entries if entry.peer == self._owned.me}
-        self._owned.transfer(self._owned.me, to=self._recipient, users={})
+        self._owned.transfer(self._owned.me, to=self._recipient, users={})  # the recipient gets every address
         given = {entry.token: entry for entry in self._owned.ring.entries if entry.token in mine}
         self._unconfirmed_entries |= given
         self._handed_over |= given
@@ -141,9 +150,8 @@ class Handover:
         """
         self._deadline = now.mono + CONFIRM_TIMEOUT
         self._unconfirmed_peers = set(sorted(self._directory.reachable - self._departed)[:MAX_ASKED])
-        for peer in sorted(
-            self._unconfirmed_peers.union(entry.peer for entry in self._unconfirmed_entries.values())
-        ):
+        recipients = {entry.peer for entry in self._unconfirmed_entries.values()}
+        for peer in sorted(self._unconfirmed_peers | recipients):
             self._exchange_rings(peer, now)
 
     def _finish(self, confirmed: bool) -> None:

@@ -14,10 +14,20 @@ Terms in the code:
 
 - An ``invitation`` is a join token, or the token's public key.
 - A statement's ``slot`` is its subject, such as the revoked key.
-- The ``view`` has three sets of keys. ``known`` keys were admitted at some time. ``members`` are the known
-  keys that are not expelled. ``present`` members have not left or been removed either.
 - A host is *expelled* if it was revoked, or excluded together with a revoked host.
 - The *senior* of two hosts joined first, and has the lower ``rank``.
+- ``own`` is this host's key pair, a ``key`` is a public host key, and a ``name`` is a peer ID.
+
+The ``view`` is the membership that follows from all statements. Ephemeral hosts are only in ``ephemeral``:
+
+    sets.known     the keys that were admitted at some time
+    sets.members   the known keys that are not expelled
+    present        the members that have not left or been removed either
+    sets.revoked   the revoked keys, each with the key of its revoker
+    keys           the key of each present member, by peer ID
+    hosts          the peer ID and host name of each key
+    descriptions   what each host has published about itself, by key
+    ephemeral      the ephemeral hosts with their leases, by peer ID
 """
 
 from collections.abc import Collection, Iterable
@@ -107,8 +117,10 @@ class Gatekeeper:
         self.token: OwnToken | None = None
         if (token := me.invitation) is not None:
             self.token = OwnToken(token, store, saved)
+            # The token has its creator's peer ID and key. Admit the creator, so that this host accepts it,
+            # unless it is unknown only because it was removed.
             if token.key not in self.view.sets.known and not self.token.is_creator_forgotten:
-                self.admit(token.inviter, token.key)  # so that this host accepts the token's creator
+                self.admit(name=token.inviter, key=token.key)
         if me.password is not None and self.view.password is not None and me.password != self.password:
             self._store.log("info", _ignored_password_text(me))
 
@@ -177,20 +189,21 @@ class Gatekeeper:
             if ephemeral.lease.ended:
                 return f"the ephemeral host {ephemeral.nickname} is being removed, or was revoked"
             return f"the peer ID {format_name(name)} belongs to an ephemeral host with another key"
-        host = view.descriptions.get(key)
-        topology = self._passwords.peers
-        if host is not None and host.name != name and host.name in topology:
+        described = view.descriptions.get(key)
+        peers_in_topology = self._passwords.peers
+        if described is not None and described.name != name and described.name in peers_in_topology:
             return (
                 f"{self._store.label(key)} is connected and has the same key, so one of the two is a copy of"
                 f" the other: {remedies.COPIED_KEY}"
             )
-        holder, rank = view.keys.get(name, key), self._store.seniority.rank  # the key that has this peer ID
-        if holder == key or rank(key) < rank(holder):  # of two keys with one peer ID, the senior key wins
+        key_of_id = view.keys.get(name, key)  # ``key`` itself if no member has this peer ID
+        rank = self._store.seniority.rank
+        if key_of_id == key or rank(key) < rank(key_of_id):  # of two keys with one ID, the senior key wins
             return ""
         reset = RESET_NODE if self._me.kubernetes else "run `tulle cluster leave` on the copy"
         return (
-            f"the name {format_name(name)} belongs to a host with the key {fingerprint(holder)}, and this one"
-            f" has {fingerprint(key)}. If it is a copy of that host, {reset}."
+            f"the name {format_name(name)} belongs to a host with the key {fingerprint(key_of_id)}, and this"
+            f" one has {fingerprint(key)}. If it is a copy of that host, {reset}."
             " If it is the same host and has lost its key, run `tulle host forget --key"
             f" {format_name(name)}` on another host, and start this host with the current password"
         )
@@ -242,8 +255,8 @@ class Gatekeeper:
             return None
         if self.token is None:
             return None
-        has_served_its_purpose = self.changed_password and self.token.is_used
-        return None if has_served_its_purpose else invitation
+        has_gossiped_password = bool(self.changed_password)
+        return None if has_gossiped_password and self.token.is_used else invitation
 
     def invited_by(self, invitation: bytes, key: bytes) -> bytes:
         """The host key of the member that created the join token with this public key.
@@ -261,18 +274,19 @@ class Gatekeeper:
 
     def admit(self, name: PeerName, key: bytes, invitation: bytes = b"") -> None:
         """Admit a host that has proved the password or this join token. Raises BadMessage."""
-        inviter, lease = self._invitations.terms(invitation, key) if invitation else (b"", 0)
+        # ``inviter`` is the key of the token's creator; b"" without a valid token.
+        inviter, lease_seconds = self._invitations.terms(invitation, key) if invitation else (b"", 0)
         if self.is_ephemeral:
             raise BadMessage("an ephemeral host admits nobody; connect to a permanent host")
         if invitation and not inviter:  # the token has become invalid during the handshake
             raise BadMessage(NOT_INVITED)
-        if not lease:  # the lease's length in seconds; 0 unless the token is for ephemeral hosts
+        if not lease_seconds:  # only a token for ephemeral hosts has a lease
             self._admit_permanent(name, key, invitation, inviter)
         elif reason := self.problem or self.refuses(name, key) or self.sponsor.refusal(name, key):
             raise BadMessage(reason)
         else:
             self.sponsor.publish(
-                Lease(name=int(name), key=key, seconds=lease, token=invitation, inviter=inviter)
+                Lease(name=int(name), key=key, seconds=lease_seconds, token=invitation, inviter=inviter)
             )
         if inviter:
             self._invitations.end(invitation, used_by=key)
@@ -295,11 +309,11 @@ class Gatekeeper:
             invitation=invitation,
             knew=knew,
             at=wall,
-            removals=removed,
+            removals=removed,  # the admission undoes this many removals of the host
             inviter=inviter,
             password_share=share,
         )
-        store.make_statement(ADMISSION, key, write(admission), version=wall)
+        store.make_statement(ADMISSION, slot=key, body=write(admission), version=wall)
 
     def evidence(self, key: bytes) -> bytes:
         """The statements that prove to the host with this key that this host is a member.
@@ -308,7 +322,8 @@ class Gatekeeper:
         ``MAX_EVIDENCE``. Unknown and revoked hosts get b"".
         """
         leases = (host.lease for host in self.view.ephemeral.values() if not host.lease.ended)
-        # An ephemeral host trusts only the creator of its join token, so its chain begins there.
+        # The chain begins at ``key``. But an ephemeral host trusts only the creator of its join token, so its
+        # chain begins at that creator.
         root = next((lease.inviter for lease in leases if lease.key == key), key)
         if root not in self.view.sets.known or self.is_revoked(key):
             return b""
@@ -339,7 +354,7 @@ class Gatekeeper:
                 self._store.receive([statement])
         if sender not in self.view.present:
             revocations = self._revocations_by_known_keys(received)
-            members = self._store.members_with(revocations)
+            members = self._store.members_with(revocations)  # a dry run, which stores nothing
             restores_sender = bool(revocations) and sender in members
             if restores_sender and (self.own.public in members or self._asks_to_join):
                 self._store.receive(revocations)
@@ -363,7 +378,8 @@ class Gatekeeper:
         The store would hold a revocation by an unknown key until that key is admitted, so any sender could
         fill it.
         """
-        known = {self._store.seniority.owner, self.own.public, *self.view.sets.known}
+        owner_key = self._store.seniority.owner  # it belongs to no host, but may revoke
+        known = {owner_key, self.own.public, *self.view.sets.known}
         news = self._new_statements(received, REVOCATION)
         relevant = (statement for statement in news if {statement.signer, statement.slot} <= known)
         return list(takewhile(Statement.is_genuine, relevant))
@@ -384,8 +400,7 @@ class Gatekeeper:
 
     @property
     def _appeal(self) -> str:
-        """Advice on how to undo the expulsion of this host, if only hosts that joined later expelled it; else
-        "".
+        """Advice on how to undo the expulsion of this host; "" unless only junior hosts have expelled it.
 
         The senior host wins such a dispute by revoking the junior host.
         """
@@ -393,10 +408,10 @@ class Gatekeeper:
         # Each valid revocation lists the hosts that stay trusted, by their marks: the start of their keys.
         in_force = self.view.sets.in_force.items()
         expellers = [revocation.by for revocation, trusted in in_force if mark(own) not in trusted]
-        first = min(expellers, key=rank, default=own)
-        if rank(first) <= rank(own):
+        most_senior = min(expellers, key=rank, default=own)
+        if rank(most_senior) <= rank(own):
             return ""
         return (
-            f". If {self._store.label(first)} was wrong to expel it, run `tulle host revoke` on this host"
-            " for that one, which joined later, then `tulle host connect` to another host"
+            f". If {self._store.label(most_senior)} was wrong to expel it, run `tulle host revoke` on this"
+            " host for that one, which joined later, then `tulle host connect` to another host"
         )

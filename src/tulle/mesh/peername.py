@@ -63,7 +63,8 @@ def called[Host](text: str, hosts: Mapping[Host, Sequence[str]]) -> list[Host]:
     identified = [host for host in matches if folded in hosts[host][1:]]  # by peer ID or fingerprint
     if identified or _FINGERPRINT.fullmatch(folded):
         return identified
-    return [host for host in matches if text in hosts[host]] or matches
+    with_same_case = [host for host in matches if text in hosts[host]]
+    return with_same_case or matches
 
 
 def name_bytes(name: PeerName) -> bytes:

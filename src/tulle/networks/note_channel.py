@@ -2,8 +2,8 @@
 
 Each host publishes many small advertisements, which the code calls *notes*. Each note has its own version, so
 a new container changes only a few bytes. A note's number encodes its kind and subject (``note_numbers``),
-such as the host's routes, or one block of 256 addresses with a bit for each. An empty note removes an earlier
-note. Peers that do not know this channel forward it unread.
+such as the host's routes, or one block of 256 addresses with a bit for each. An empty note is a tombstone: it
+removes an earlier note. Peers that do not know this channel forward it unread.
 
 Callers do not write notes. Each source, such as a container, passes its ``Fact`` values to ``advertise``, and
 a note is the union of all facts with its number. ``host_advertisements`` builds facts and interprets notes.
@@ -118,7 +118,8 @@ class NoteChannel:
         self._contents = defaultdict[int, Counter[str | int]](Counter)
         """For each of our notes, by its number: how many sources advertise each of its contents."""
         self._early = EarlyRecords()
-        """The hosts whose notes arrived before the topology listed them; dropped if it never does."""
+        """The hosts whose notes arrived before the topology listed them. Their number is limited, and their
+        notes are left out of the digest and the complete state. They are dropped if it never lists them."""
         self._is_fenced = False  # see ``set_fenced``
 
     @abstractmethod
@@ -151,16 +152,20 @@ class NoteChannel:
             if not self._contents[fact.number][fact.content]:
                 del self._contents[fact.number][fact.content]
         numbers = sorted({fact.number for fact in before ^ after})
-        news = [number for number in numbers if self._publish(number)]
+        changed = [number for number in numbers if self._publish(number)]
         for number in numbers:
             if not self._contents[number]:
                 del self._contents[number]
-        if news:
-            self.outbox.append(Broadcast(frozenset(AdvertisementKey(self._me, number) for number in news)))
-        return bool(news)
+        if changed:
+            self.outbox.append(Broadcast(frozenset(AdvertisementKey(self._me, number) for number in changed)))
+        return bool(changed)
 
     def set_fenced(self, is_fenced: bool) -> None:
-        """Set whether this ephemeral host is fenced. If so, it sends its notes about addresses as empty."""
+        """Set whether this ephemeral host is fenced. If so, it sends its notes about addresses as empty.
+
+        Its addresses may belong to other hosts' containers by now. The notes keep their content here, and are
+        sent with it again when the host is no longer fenced.
+        """
         if is_fenced == self._is_fenced:
             return
         self._is_fenced = is_fenced
@@ -180,7 +185,10 @@ class NoteChannel:
         self.outbox.append(Broadcast(frozenset((note.key,))))
 
     def _publish(self, number: int) -> bool:
-        """Make a note of this host from its facts. Returns whether it has changed."""
+        """Build and store a note of this host from its facts. Returns whether it has changed.
+
+        The caller broadcasts the changed notes.
+        """
         content = self._contents[number]
         entries = tuple(sorted(text for text in content if isinstance(text, str)))
         in_use = sum(1 << bit for bit in content if isinstance(bit, int))
@@ -211,13 +219,14 @@ class NoteChannel:
     def _store_received(self, note: Advertisement, now: Instant) -> bool:
         """Store a received note. Returns whether it was new."""
         name = PeerName(note.peer)
-        if name not in self._notes and not self._early.admit(name, now):
-            return False
         is_new_host = name not in self._notes
+        if is_new_host and not self._early.admit(name, now):  # too many hosts outside of the topology
+            return False
         notes, old = self._notes.setdefault(name, {}), self._latest(note.key)
         if note.order <= old.order:
             return False
-        if not note.is_empty and note.number not in notes and len(notes) >= MAX_NOTES:
+        adds_note = not note.is_empty and note.number not in notes
+        if adds_note and len(notes) >= MAX_NOTES:
             return False
         self._put(note)
         self._on_received(note, old, is_new_host)
@@ -229,6 +238,7 @@ class NoteChannel:
         return known or Advertisement(int(key.peer), key.number, version=-1)
 
     def _put(self, note: Advertisement) -> None:
+        """Store a note of any host in either ``_notes`` or ``_empty``, and tell the subclass."""
         key, notes = note.key, self._notes.setdefault(PeerName(note.peer), {})
         if note.is_empty:
             self._empty.add(key, note)
@@ -280,15 +290,12 @@ class NoteChannel:
         return NO_KEYS if theirs == self.digest(fine, now) else self._all_keys()
 
     def _all_keys(self) -> frozenset[AdvertisementKey]:
+        """The keys of the complete state. Of the empty notes, it has only the most recent."""
         existing = (AdvertisementKey(name, number) for name, notes in self._notes.items() for number in notes)
         return frozenset(key for key in (*existing, *self._empty.latest()) if key.peer not in self._early)
 
     def merge(self, dialect: str, payload: bytes, sender: PeerName, broadcast: bool, now: Instant) -> Merged:
-        """Merge notes that another host has sent. Raises BadMessage.
-
-        Returns three sets of keys: the message's notes that are now stored here, the new notes to pass on,
-        and the notes that the sender does not know to be removed. It gets their empty notes in reply.
-        """
+        """Merge notes that another host has sent. Raises BadMessage."""
         notes = _decode(payload)
         fresh: set[AdvertisementKey] = set()
         for note in notes:
@@ -297,9 +304,12 @@ class NoteChannel:
         for note in notes:
             if note.key.peer == self._me:
                 self._correct_own(note)
+        # The sender does not know that these notes are removed. It gets their empty notes in reply.
         outdated = (note.key for note in notes if not note.is_empty and self._empty.get(note.key) is not None)
         return Merged(
-            frozenset(note.key for note in notes if note.key in self), frozenset(fresh), frozenset(outdated)
+            received=frozenset(note.key for note in notes if note.key in self),  # only those stored here
+            fresh=frozenset(fresh),
+            outdated=frozenset(outdated),
         )
 
     def receive(self, dialect: str, payload: bytes, src: PeerName, now: Instant) -> None:

@@ -82,8 +82,9 @@ class NodeDatapath:
         keep_cleartext: float,
     ) -> None:
         self._mesh = mesh = parts.mesh
-        self._vxlan, self._sleeve, self._announced = parts.vxlan, parts.sleeve, parts.addresses
-        parts.sleeve.schedule.load = mesh.load
+        self._vxlan, self._sleeve = parts.vxlan, parts.sleeve
+        self._announced = parts.addresses  # the gossiped underlay addresses of all hosts; None if turned off
+        parts.sleeve.schedule.load = mesh.load  # so that probes allow for this host's own overload
         self.wireguard = parts.wireguard or WireguardTransport(
             own_key=b"", mtu=0, mesh_port=0, uid=0, identify=lambda _: "there is no password"
         )
@@ -91,11 +92,12 @@ class NodeDatapath:
         self._wireguard_keys = parts.wireguard_keys
         self._wireguard_members: frozenset[str] = frozenset()  # the members' addresses inside WireGuard
         self.direct_paths = parts.direct_paths or DirectPaths.turned_off(mesh, parts.sleeve)
-        self._relays = parts.relays  # the kernel relays
+        self._relays = parts.relays  # the kernel relays; None if turned off
         encrypted = () if parts.wireguard is None else (parts.wireguard,)
         transports = (parts.vxlan, *encrypted, parts.sleeve)
         known = [transport.name for transport in transports]
-        # For each transport that this host does not use, the reason as text.
+        # For each transport that this host does not use, the reason. ``no_tunnels`` is the general text, and
+        # ``no_wireguard`` a more specific text, or "".
         turned_off = {name: parts.no_tunnels for name in known if name not in mesh.config.transports}
         if parts.no_wireguard and WireguardTransport.name in turned_off:
             turned_off[WireguardTransport.name] = parts.no_wireguard
@@ -172,9 +174,10 @@ class NodeDatapath:
 
         This includes peers with a working direct path, which the mesh may have forgotten.
         """
-        owners, former = self.direct_paths.names(), self.routing.watch.former_members
+        owners = self.direct_paths.names()
         owners |= {ShortId(short_id): peer for short_id, peer in self._mesh.short_ids.items()}
-        named = {short_id: peer for short_id, peer in owners.items() if peer not in former}
+        removed_or_expelled = self.routing.watch.former_members
+        named = {short_id: peer for short_id, peer in owners.items() if peer not in removed_or_expelled}
         if named != self._peers_by_short_id:
             self._peers_by_short_id = named
             self._short_ids = {peer: short_id for short_id, peer in named.items()}
@@ -185,21 +188,21 @@ class NodeDatapath:
     def handle_events(self, now: Instant) -> int:
         """Handle the transports' events.
 
-        Returns how many of them may concern other parts of the node: all except the requests to send a
-        packet.
+        Returns how many of them may concern other parts of the node, which must then be polled: all except
+        ``SendFrame`` and ``SendMessage``.
         """
         events = self.transports.collect(now)
         other_events, has_unanswered = len(events), False
-        for name, event in events:
+        for transport, event in events:
             match event:
                 case SendFrame(data):
                     self.frames.append(Frame(data))
                     other_events -= 1
-                case SendMessage():
+                case SendMessage():  # by the sleeve
                     self._events.append(RunSleeveCommand(event))
                     other_events -= 1
-                case SendControl(link, tag, payload):
-                    self._mesh.send_control(link, self.transports.index(link, name), tag, payload, now)
+                case SendControl(link, tag, payload):  # over TCP, to the same transport at the other end
+                    self._mesh.send_control(link, self.transports.index(link, transport), tag, payload, now)
                 case NoTransportYet(link):
                     self._try_announced_addresses(link, now)
                     self._mesh.set_established(link, False, now)
@@ -230,7 +233,7 @@ class NodeDatapath:
                     self.routing.is_dirty = True
                 case UsePath():  # the sleeve has found the peer's UDP endpoint
                     self._endpoint_found(event, now)
-                case _:
+                case _:  # the other commands for the sleeve
                     self._events.append(RunSleeveCommand(event))
         if has_unanswered:  # the update reads all hosts, so it runs once for all ``Unanswered`` events
             self.routing.watch.update_states()
@@ -252,7 +255,8 @@ class NodeDatapath:
         self.monitoring.used(destinations | next_hops | kernel_relays, now)
         needs_more = self._mesh.note_traffic(partners, now)
         if self._relays is not None:
-            needs_more |= self._relays.traffic_seen(partners, self.direct_paths.relay_only, now)
+            without_direct_path = self.direct_paths.relay_only  # the last attempt at one has failed
+            needs_more |= self._relays.traffic_seen(partners, without_direct_path, now)
         return needs_more
 
     def _peers_of(self, short_ids: Set[ShortId]) -> set[PeerName]:
@@ -260,6 +264,7 @@ class NodeDatapath:
         return {peers[short_id] for short_id in short_ids if short_id in peers}
 
     def _transport_changed(self, chosen: TransportChanged, now: Instant) -> None:
+        """A link has switched to another transport, or to None if no transport works any more."""
         who, transport, before = self._mesh.label(chosen.peer), chosen.transport, chosen.before
         if transport is None:
             self._try_announced_addresses(chosen.link, now)
@@ -297,12 +302,13 @@ class NodeDatapath:
         """
         self._sleeve.stand_by(link, transport not in (None, self._sleeve.name), now)
 
-    def _endpoint_found(self, order: UsePath, now: Instant) -> None:
-        if (link := self._sleeve.link_of(order.path)) is not None:
-            self.wireguard.found_at(link, order.endpoint)
-        self.direct_paths.endpoint_found(order, now)
+    def _endpoint_found(self, command: UsePath, now: Instant) -> None:
+        """The sleeve has found a peer's UDP endpoint. WireGuard uses that endpoint too."""
+        if (link := self._sleeve.link_of(command.path)) is not None:  # None for a direct path
+            self.wireguard.found_at(link, command.endpoint)
+        self.direct_paths.endpoint_found(command, now)
         self._review_relays()
-        self._events.append(RunSleeveCommand(order))
+        self._events.append(RunSleeveCommand(command))
 
     def _may_reconnect(self, address: str) -> bool:
         """Whether a link to the host at this address may open again. The address may be inside WireGuard."""
@@ -325,7 +331,7 @@ class NodeDatapath:
         if self._announced is not None and self._announced.changed():
             self._mesh.connector.set_announced(self._announced.by_host, now)
             for link, choice in self.transports.choices.items():
-                if choice.is_cut_off:
+                if choice.is_cut_off:  # no transport works
                     self._try_announced_addresses(link, now)
 
     def _try_announced_addresses(self, link: LinkId, now: Instant) -> None:
@@ -335,17 +341,18 @@ class NodeDatapath:
         """
         choice = self.transports.choices[link]
         neighbour = choice.neighbour
-        has_worked = choice.last is not None
-        if neighbour.translated and not neighbour.outbound and has_worked:
-            return  # the peer has dialled us through NAT, which hides its addresses; the peer tries ours
+        has_worked = choice.last is not None  # the last transport in use
+        dialled_us_through_nat = neighbour.translated and not neighbour.outbound
+        if dialled_us_through_nat and has_worked:
+            return  # NAT hides the peer's addresses, and the peer tries ours
         if self._announced is not None and (announced := self._announced.reachable(neighbour.peer)):
             self._sleeve.add_addresses(link, [UdpAddress(*address) for address in announced], now)
 
     def relayed(self, pairs: Set[tuple[ShortId, ShortId]], now: Instant) -> None:
         """The sleeve has sent frames over relays, with these pairs of source and destination."""
         peers = self._peers_by_short_id
-        mine = {dst for src, dst in pairs if peers.get(src) == self._mesh.self_name}
-        self.direct_paths.relayed({peers[dst] for dst in mine if dst in peers}, now)
+        own_destinations = {dst for src, dst in pairs if peers.get(src) == self._mesh.self_name}
+        self.direct_paths.relayed({peers[dst] for dst in own_destinations if dst in peers}, now)
 
     def update_direct_paths(self, now: Instant) -> bool:
         """Open and close direct paths as arranged with the peers. Returns whether there were any."""
@@ -359,7 +366,9 @@ class NodeDatapath:
     # -- WireGuard -----------------------------------------------------------------------------------------
 
     def wireguard_endpoints_read(self, in_kernel: Mapping[bytes, UdpAddress], now: Instant) -> None:
-        self._sleeve.confirm_addresses(self.wireguard.endpoints_read(in_kernel, now), now)
+        """The kernel has these endpoints, by public key. The sleeve probes those that may be wrong."""
+        doubtful_peers = self.wireguard.endpoints_read(in_kernel, now)
+        self._sleeve.confirm_addresses(doubtful_peers, now)
 
     def update_wireguard_keys(self, now: Instant) -> None:
         """Use the keys that the members have published, if these have changed."""
@@ -383,6 +392,7 @@ class NodeDatapath:
             self.routing.is_dirty = True
 
     def _review_relays(self) -> None:
+        """Links, direct paths or keys have changed: make the next ``update_relays`` check all its paths."""
         if self._relays is not None:
             self._relays.review_soon()
 
@@ -391,8 +401,9 @@ class NodeDatapath:
         if self._wireguard_keys is None:
             return
         members = self._wireguard_keys.addresses
-        peers = self.wireguard.changed_peers(again=members != self._wireguard_members)
-        if peers is not None:
+        have_members_changed = members != self._wireguard_members
+        peers = self.wireguard.changed_peers(again=have_members_changed)
+        if peers is not None:  # the peers or the members have changed
             self.wireguard.forget_addresses(self._wireguard_members - members)
             self._wireguard_members = members
             self._events.append(UseWireguard(peers, members))

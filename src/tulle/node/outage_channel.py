@@ -12,6 +12,9 @@ Reports are sent at two times:
 
 A host is reported only while its kernel replies to echoes. So a machine that is turned off is forgotten,
 although every peer repeats the reports of others.
+
+The channel's keys are peer IDs. An ``Outage`` that was found in the previous daemon's forwarding tables has
+only a short id. Its ``name`` is None, so it is never reported.
 """
 
 from collections.abc import Callable, Iterable
@@ -62,7 +65,9 @@ class OutageChannel:
         self._outages = outages
         self._address_of = address_of
         self._is_in_mesh = is_in_mesh
-        self._reported: dict[PeerName, Outage] = {}  # by other hosts, until ``collect``
+        self._reported: dict[PeerName, Outage] = {}
+        """The new outages that other hosts have reported to us, until ``collect``. In contrast, the flag
+        ``Outage.reported`` says that we have told the others."""
 
     def answered(self, host: Outage) -> None:
         """The kernel of ``host`` has replied to an echo: tell the other hosts, once."""
@@ -76,7 +81,7 @@ class OutageChannel:
         return reported
 
     def encode_all(self, dialect: str, now: Instant) -> list[bytes]:
-        """One message with the hosts whose kernel has replied in the last ``RESTART`` seconds.
+        """One message with the hosts whose kernel has replied to an echo in the last ``RESTART`` seconds.
 
         The message exists even if it lists no host, so that its digest shows others that we know of no
         outage.
@@ -88,28 +93,25 @@ class OutageChannel:
         return [self._encode(host for host in self._outages.known.values() if host.name in keys)]
 
     def merge(self, dialect: str, payload: bytes, sender: PeerName, broadcast: bool, now: Instant) -> Merged:
-        """See ``Channel``. Raises BadMessage."""
+        """Keep the new outages for ``collect``. A message in a later format is ignored. Raises BadMessage."""
         received: list[_Report] = unpack(payload, _FORMAT, list[_Report], "hosts without a daemon") or []
-        reports = [outage for outage in received if outage.is_possible]
+        reports = [report for report in received if report.is_possible]
         fresh = set()
         for report in reports:
-            neighbours = frozenset(map(PeerName, report.neighbours))
-            host = Outage(
-                ShortId(report.short_id), PeerName(report.name), heard=now.mono, neighbours=neighbours
-            )
+            name, neighbours = PeerName(report.name), frozenset(map(PeerName, report.neighbours))
+            host = Outage(ShortId(report.short_id), name, heard=now.mono, neighbours=neighbours)
             # Ignore a host that is back in the mesh. Otherwise each peer would drop its report, learn it
             # again as new, and forward it without end.
-            if not self._is_in_mesh(PeerName(report.name)) and self._outages.is_new(host):
+            if not self._is_in_mesh(name) and self._outages.is_new(host):
                 host.address = parse_host_address(report.address)
-                self._reported[PeerName(report.name)] = host
-                fresh.add(PeerName(report.name))
-        return Merged(frozenset(PeerName(outage.name) for outage in reports), frozenset(fresh))
+                self._reported[name] = host
+                fresh.add(name)
+        return Merged(received=frozenset(PeerName(report.name) for report in reports), fresh=frozenset(fresh))
 
     def receive(self, dialect: str, payload: bytes, src: PeerName, now: Instant) -> None:
         """Ignored: this channel sends nothing to single peers."""
 
     def _encode(self, hosts: Iterable[Outage]) -> bytes:
-        """Encode the reports. Hosts from an earlier daemon's tables are left out, as they have no peer ID."""
         named = {host.name: host for host in hosts if host.name is not None}
         return pack(_FORMAT, [self._report(name, named[name]) for name in sorted(named)])
 

@@ -81,7 +81,8 @@ class GatewayReports:
         if not (is_text and is_version(report.version) and is_peer(report.host)):
             return False
         before = self._reports.get(subject)
-        is_new = len(self._reports) < MAX_REPORTS if before is None else report > before
+        # Reports are compared as tuples, so the host and the problem decide between equal versions.
+        is_new = (len(self._reports) < MAX_REPORTS) if before is None else (report > before)
         if is_new:
             self._reports[subject] = report
         return is_new

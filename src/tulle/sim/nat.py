@@ -35,7 +35,7 @@ _Flow = tuple[UdpAddress, UdpAddress | None]
 class _Mapping:
     """The state of one outside port."""
 
-    inside: _Flow
+    flow: _Flow
     contacts: set[UdpAddress] = field(default_factory=set)  # all destinations so far
     used: float = 0.0  # the time of the last use
 
@@ -94,10 +94,13 @@ class Nat:
         """A dry run of ``inward``, which renews no mapping."""
         self._expire(now)
         mapping = self._mappings.get(port)
-        return mapping.inside[0] if mapping is not None and self._admits(mapping, source) else None
+        if mapping is None or not self._admits(mapping, source):
+            return None
+        inside, _ = mapping.flow
+        return inside
 
     def _flow(self, source: UdpAddress, target: UdpAddress) -> _Flow:
-        return source, target if self.kind is Kind.SYMMETRIC else None
+        return (source, target) if self.kind is Kind.SYMMETRIC else (source, None)
 
     def _admits(self, mapping: _Mapping, source: UdpAddress) -> bool:
         if self.kind is Kind.FULL_CONE:
@@ -111,5 +114,5 @@ class Nat:
         if self._oldest_use >= limit:
             return
         self._mappings = {port: mapping for port, mapping in self._mappings.items() if mapping.used >= limit}
-        self._ports = {mapping.inside: port for port, mapping in self._mappings.items()}
+        self._ports = {mapping.flow: port for port, mapping in self._mappings.items()}
         self._oldest_use = min((mapping.used for mapping in self._mappings.values()), default=now)

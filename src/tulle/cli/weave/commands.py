@@ -53,10 +53,12 @@ WEAVE_TABLE = CommandTable(
             "help": _TULLE["help"]._replace(example="attach"),
         }
     },
-    # A systemd unit runs the executable that has written it. That may be `weave`, so it needs FOR_SYSTEMD.
-    hidden={"setup": Entry("weave.setup:setup", "Do nothing.", "", ()), **FOR_SYSTEMD},
+    # A systemd unit runs the executable that has written it. That may be `weave`, so it needs the hidden
+    # commands that units run.
+    hidden={"setup": Entry("weave.setup:setup", "Do nothing.", options=()), **FOR_SYSTEMD},
     summary="Weave Net's commands, run by tulle.",
     epilog="`weave help COMMAND` explains a command. `tulle` has all other features.",
 )
 ADVICE = {word: f"use `tulle {word}`" for word in LISTED} | REFUSED
-"""For words that are not commands of ``weave``, what the error tells the user."""
+"""For words that are not commands of ``weave``, what the error tells the user. ``LISTED`` has the commands of
+``tulle``."""

@@ -5,6 +5,10 @@ module ``container_names`` writes the DNS records. The parameter ``container`` i
 
 A container's *default name* is derived from its name in the engine. While a container is not *ready*, its
 names are registered with the prefix ``_unhealthy``, so that clients prefer other containers.
+``when_not_ready`` adds that prefix to a name, and ``when_ready`` removes it.
+
+The nameserver does no I/O, so a change is saved and gossiped only when the runner executes the node's events:
+immediately with ``pump``, or with ``pump_soon`` together with the other changes of this event loop turn.
 """
 
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
@@ -77,7 +81,7 @@ class Names:
         self.unnamed: dict[str, str] = {}
         """Containers that could not have their own name in DNS, with the reason."""
         self.listeners: list[Callable[[str], None]] = []
-        """Called with a container whose names have changed."""
+        """Called with a container whose names change. For a removal, the call comes before the change."""
 
     @property
     def nameserver(self) -> Nameserver:
@@ -180,13 +184,14 @@ class Names:
         last = nameserver.latest_at(address) if nameserver is not None else None
         if nameserver is None or last is None:
             return None
+        # ``absent`` has the last known names of the hosts whose daemons are unreachable.
         known = (entry.key for entry in (*nameserver.entries(), *nameserver.absent.entries()))
         of_holder = (
             key.hostname
             for key in known
             if (key.origin, key.container, key.address) == (last.origin, last.container, last.address)
         )
-        hostnames = resolvable(of_holder) or [last.hostname]
+        hostnames = resolvable(of_holder) or [last.hostname]  # without prefixes and internal names
         names = dict.fromkeys(short_name(name, zone.lstrip(".") or self.domain) for name in hostnames)
         return f"the container {' or '.join(names)}", self._runner.node.mesh.label(last.origin)
 
@@ -204,9 +209,11 @@ class Names:
 
     def rename(self, container: str, former: str, hostname: str) -> None:
         """Give a container another default name at each address where it has the former name."""
-        dotted = f"{former.rstrip('.')}.".lower()
-        full = dotted if dotted.endswith(f".{self.domain.lower()}") else f"{dotted}{self.domain}".lower()
-        addresses = [address for name, address in self.records_of(container) if name.lower() == full]
+        domain = self.domain.lower()
+        qualified = f"{former.rstrip('.')}.".lower()
+        if not qualified.endswith(f".{domain}"):
+            qualified += domain
+        addresses = [address for name, address in self.records_of(container) if name.lower() == qualified]
         if addresses:
             self._remove(container, former, None)
             self.add_derived(container, hostname, addresses)
@@ -223,19 +230,19 @@ class Names:
         """The ports of a container to which published ports forward, each with "tcp" or "udp"."""
         node, records = self._runner.node, self.records_of(container)
         names = {name.lower() for name, _ in records}
-        of_container_records = {
+        from_label = {  # `tulle.publish`, which the container record has for each endpoint
             (port.protocol, backend.target)
             for address in {int(address) for _, address in records}
             for endpoint in node.containers.endpoints.at(address)
             if (endpoint.origin, endpoint.holder) == (node.hosts.me, container)
             for port, backend in endpoint.ports.items()
         }
-        of_settings = {  # from `tulle port add`, which selects containers by name
+        from_settings = {  # `tulle port add`, which selects containers by name
             (setting.protocol, setting.target)
             for setting in node.settings.of_kind(PublishedPort)
             if f"{name_of(setting)}.{self.domain}" in names
         }
-        return of_container_records | of_settings
+        return from_label | from_settings
 
     def container_gone(self, container: str) -> None:
         self.unnamed.pop(container, None)

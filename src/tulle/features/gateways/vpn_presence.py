@@ -38,8 +38,8 @@ SILENCE = 60.0
 class _Activity(NamedTuple):
     """The WireGuard state of a client, and when it last changed."""
 
-    peer: Peer
-    since: float
+    peer: Peer  # the client as a WireGuard peer, with its received bytes and its last handshake
+    since: float  # on the monotonic clock
 
 
 class VpnPresence:
@@ -60,7 +60,10 @@ class VpnPresence:
         """The holders of the clients that WireGuard has; None while it has the previous daemon's clients."""
 
     async def is_revoked(self, holders: list[str]) -> bool:
-        """The RPC handler that tells whether WireGuard has dropped all clients with these holders."""
+        """The RPC handler that tells whether WireGuard has dropped all clients with these holders.
+
+        It waits briefly, because the request can overtake the gossip that removes the clients.
+        """
         return await await_gossip(lambda: self._admitted is not None and self._admitted.isdisjoint(holders))
 
     async def admit(self, clients: Mapping[Client, Network]) -> None:
@@ -93,7 +96,7 @@ class VpnPresence:
         if names is None:
             return
         current = {client.holder for client in clients}
-        for holder in list(names.containers()):
+        for holder in list(names.containers()):  # all holders of names on this host
             if holder_kind(holder) is HolderKind.VPN_CLIENT and holder not in current:
                 names.container_gone(holder, now())
         for client, network in clients.items():
@@ -108,23 +111,28 @@ class VpnPresence:
         new handshake is reported again, because the client may meanwhile have used another VPN endpoint,
         which could not report that if its daemon was down.
         """
-        mono, me, reported = now().mono, self._hosts.me, self._reports.about(client.holder)
+        mono, me = now().mono, self._hosts.me
+        reported = self._reports.about(client.holder)
         if self._activity is None:  # the first check: the counters may be old
             return _Activity(peer, mono)
         # A new client is compared with a peer that has received nothing yet.
-        before = self._activity.get(client.key) or _Activity(Peer(peer.key, peer.address, None), mono)
-        is_here = reported is not None and (reported.host, reported.problem) == (me, "")
+        before = self._activity.get(client.key) or _Activity(
+            Peer(peer.key, peer.address, endpoint=None), since=mono
+        )
+        is_reported_here = reported is not None and reported.host == me and not reported.problem
         if peer.received != before.peer.received:
-            if not is_here or peer.handshake != before.peer.handshake:
+            if not is_reported_here or peer.handshake != before.peer.handshake:
                 self._reports.publish(client.holder, me, problem="")
             return _Activity(peer, mono)
-        if is_here and mono > before.since + SILENCE:
+        if is_reported_here and mono > before.since + SILENCE:
             self._reports.publish(client.holder, me, problem="it is not connected")
         return before
 
     def route_to(self, clients: Mapping[Client, Network], path: KernelPath) -> None:
         """Write the current endpoint of each of these clients to the eBPF map. Raises OSError."""
-        table, reports, wanted = path.container_maps.egress.clients, {}, {}
+        table = path.container_maps.egress.clients
+        reports: dict[ClientAddress, Report | None] = {}
+        wanted: dict[ClientAddress, ShortId] = {}
         for client, network in clients.items():
             address = ClientAddress(number_of(self._node, network), client.interface.ip)
             reports[address] = self._reports.about(client.holder)
@@ -133,14 +141,15 @@ class VpnPresence:
         reported_anew = {
             address for address, report in reports.items() if report != self._applied.get(address)
         }
-        table.apply(wanted, reported_anew)
+        table.apply(wanted, again=reported_anew)
         self._applied = reports
 
     def _gateway(self, client: Client, report: Report | None, before: ShortId) -> ShortId:
         """The short id of the VPN endpoint to which a client's packets go.
 
         That is the host in the ``report``. Without a usable report, it is ``before``: the entry that the eBPF
-        map has now, perhaps from the previous daemon. Without either, it is the client's first VPN endpoint.
+        map has now, perhaps from the previous daemon, or ``NOBODY`` if it has none. Without either, it is the
+        first of the client's VPN endpoints (``client.hosts``).
         """
         if report is not None and report.host in client.hosts:
             found = self._hosts.id_of(PeerName(report.host))

@@ -2,7 +2,8 @@
 
 Kubernetes components connect to a node at its InternalIP, which other sites may be unable to reach. A site
 here is a group of nodes that reach each other's InternalIPs on the underlay. nftables marks the connections
-to the *routed* addresses, and routes send them to the target node's address on the pod network.
+to the *routed* addresses, and routes send them to the target node's address on the pod network. This module
+chooses these addresses, as a ``Selection``. The imported ``node_routes`` turns that into routes and rules.
 
 ``_survey`` finds out what the underlay reaches at each InternalIP of another node. That decides whether the
 address is routed:
@@ -73,7 +74,7 @@ class NodeRouting:
         self._objects = KernelObjects(lambda: self._selection.kernel_objects() if self._selection else ())
         self._blocked: list[IPv4Address] = []
         """Routed addresses whose packets a firewall rule or a route of this node stops."""
-        self._next_probes_at = 0.0
+        self._next_probes_at = 0.0  # when to repeat the probes; the checks in between probe only what is new
         self._is_stopped = False
         self._refusals: list[Problem] = []  # the addresses that cannot be routed, and why
         self.check = Check("the routes to other nodes", self._reconcile, _INTERVAL, pace=1.0)
@@ -101,7 +102,8 @@ class NodeRouting:
         """For the reconciler: the routes and rules that another process has changed."""
         if self._lock.locked():  # a write is under way, so differences are expected
             return []
-        table = await self._table.differences(complete, partial(self._write, selection=None))
+        write_again = partial(self._write, selection=None)
+        table = await self._table.differences(complete, write_again)
         return [*await self._objects.differences(complete), *table]
 
     async def stop(self) -> None:
@@ -119,11 +121,11 @@ class NodeRouting:
                     log.warning("public nodes stay routed through the overlay: %s", error)
 
     def _nodes_by_internal_ip(self) -> dict[Address, list[str]]:
-        holders = defaultdict(list)
+        names = defaultdict(list)
         for name, addresses in sorted(self._nodes.internal_addresses().items()):
             for address in set(addresses):
-                holders[address].append(name)
-        return holders
+                names[address].append(name)
+        return names
 
     def _duplicates(self) -> Iterator[Problem]:
         for address, names in self._nodes_by_internal_ip().items():
@@ -138,8 +140,9 @@ class NodeRouting:
         The ConfigMap may also list a Node's previous peer, until its addresses are reclaimed. Reachable peers
         are sorted last, so that they replace such a peer in the result.
         """
-        config_map, reachable = self._nodes.registry.only or KeyValues(), self._nodes.reachable()
-        node_of = registry.announced_nodes(config_map)
+        config_map = self._nodes.registry.only or KeyValues()  # empty if it does not exist
+        reachable = self._nodes.reachable()
+        node_of = registry.announced_nodes(config_map)  # the name of each peer's Node
         announced = sorted(node_of.items(), key=lambda entry: entry[0] in reachable)
         return {
             name: _Target(name, peer, next_hop)
@@ -149,7 +152,7 @@ class NodeRouting:
 
     async def _reconcile(self) -> None:
         if self._nodes.own is None or not (self._nodes.registry.is_complete and self._api_watch.is_complete):
-            return
+            return  # this Node, the ConfigMap or the EndpointSlice has not been read yet
         repeat_probes = now().mono >= self._next_probes_at  # changes of Nodes cause extra calls
         if repeat_probes:
             self._next_probes_at = now().mono + _INTERVAL / 2
@@ -167,15 +170,14 @@ class NodeRouting:
             elif isinstance(address, IPv4Address) and finding.kind is not Found.NODE_IN_SITE:
                 next_hops[address] = targets[address].next_hop
         own_internal = self._nodes.internal_addresses().get(self._core.options.nickname, ())
+        assigned = (ip for ip in own_internal if isinstance(ip, IPv4Address) and ip in own_ips)
         selection = Selection(
             bridge=self._core.options.bridge,
             next_hops=next_hops,
             public={address for address in next_hops if findings[address].kind is Found.NODE_ELSEWHERE},
             nodes={node.next_hop for node in others.values() if node.next_hop not in own_ips},
             underlay_ports=self._underlay_ports(),
-            internal_ip=next(
-                (ip for ip in own_internal if isinstance(ip, IPv4Address) and ip in own_ips), None
-            ),
+            internal_ip=next(assigned, None),  # this node's first InternalIP that is on one of its interfaces
         )
         if selection != self._selection or self.check.error:  # after an error, the last write may be partial
             await self._write(selection)
@@ -188,18 +190,20 @@ class NodeRouting:
         """Find out what the underlay reaches at each address. ``repeat_probes``: repeat earlier probes, too.
 
         A probe cannot find a node whose daemon is down. So such a node gets no new route, and if its address
-        was public, it is not probed and stays public.
+        was public, it is not probed and stays public. An address that is missing in the result is not routed.
         """
-        routed = await asyncio.to_thread(node_routes.existing_next_hops)  # perhaps from a previous daemon
+        in_kernel = await asyncio.to_thread(node_routes.existing_next_hops)  # perhaps from a previous daemon
         connected, failed = self._nodes.reachable(), self._core.runner.node.failed
         public = self._selection.public if self._selection else set()
         to_probe, still_public = {}, {}
         for address, target in targets.items():
-            has_route = isinstance(address, IPv4Address) and routed.get(address) == target.next_hop
+            has_route = isinstance(address, IPv4Address) and in_kernel.get(address) == target.next_hop
+            # A new daemon has no ``public`` yet. But an address that is not private has a route only if it is
+            # public.
             was_public = has_route and (address in public or not is_private(str(address)))
             if was_public and target.peer not in connected:
                 still_public[address] = Finding(Found.NODE_ELSEWHERE)
-            elif target.peer in connected or address in routed:
+            elif target.peer in connected or address in in_kernel:
                 to_probe[address] = target.peer
         probed = await self._underlay.survey(to_probe, own_ips, repeat_probes)
         return {  # a public node that has failed loses its route
@@ -209,7 +213,10 @@ class NodeRouting:
         }
 
     def _refusal(self, address: Address, node: str, finding: Finding) -> Problem | None:
-        """The problem to report if neither the underlay nor a route can serve this address, or None."""
+        """The problem to report if neither the underlay nor a route can serve this address.
+
+        None if the node was found at the address, or if nothing is there and the address may be routed.
+        """
         open_port = f"open port {self._core.options.port} on it"
         if finding.kind in (Found.NODE_IN_SITE, Found.NODE_ELSEWHERE):
             return None

@@ -18,14 +18,18 @@ from tulle.networks.ipv6 import with_prefix
 from tulle.resources.published_ports import Backend
 
 
-def _in_both_families(containers: Iterable[int]) -> set[IPv4Address | IPv6Address]:
+def _in_both_families(ipv4: Iterable[int]) -> set[IPv4Address | IPv6Address]:
     """These IPv4 addresses, and the IPv6 addresses that follow from them."""
-    addresses = list(map(IPv4Address, containers))
+    addresses = list(map(IPv4Address, ipv4))
     return {*addresses, *map(with_prefix, addresses)}
 
 
 class BackendFlows:
-    """Deletes entries only after a backend has exited or failed, because that reads the conntrack table."""
+    """Deletes entries only after a backend has exited or failed, because that reads the conntrack table.
+
+    Each update of the published ports calls ``add`` with the current backends, writes nftables, and then
+    calls ``delete_stale``. A backend is identified by its IPv4 address, as an integer.
+    """
 
     def __init__(self) -> None:
         self._served: set[int] = set()
@@ -40,6 +44,7 @@ class BackendFlows:
         self._served.update(addresses)
 
     def mark_reused(self, addresses: Iterable[int]) -> None:
+        """Note that new containers have these addresses, so the previous backends there have exited."""
         self._reused |= self._served.intersection(addresses)
 
     async def delete_stale(
@@ -69,20 +74,26 @@ class BackendFlows:
         self._reused -= reused
 
     async def _delete_failed(self, directory: Directory, ports: BackendsByPort) -> None:
-        # ``directory.failed`` has the failed hosts, and ``key.origin`` is the host that registered a name.
-        failed = {
-            address
-            for address in (self._served if directory.failed else ())
-            if all(key.origin in directory.failed for key in directory.at(address))
-        }
+        """Delete the unanswered entries and the UDP entries of the backends on failed hosts."""
+        failed = self._on_failed_hosts(directory)
         if failed and (failed, ports) != self._last_deletion:
             addresses = _in_both_families(failed)
 
-            def is_stuck(flow: ConntrackEntry) -> bool:
+            def goes_to_failed(flow: ConntrackEntry) -> bool:
                 is_published = (flow.mark & marks.MASK) == marks.PUBLISHED
                 return is_published and flow.translated.address in addresses
 
-            await asyncio.to_thread(forget_unanswered, is_stuck)
+            await asyncio.to_thread(forget_unanswered, goes_to_failed)
             if any(port.protocol == "udp" for port in ports):
-                await asyncio.to_thread(forget_udp, is_stuck)
+                await asyncio.to_thread(forget_udp, goes_to_failed)
         self._last_deletion = failed, ports
+
+    def _on_failed_hosts(self, directory: Directory) -> set[int]:
+        """The served addresses for which no working host has registered a name; none if no host failed."""
+        if not directory.failed:
+            return set()
+        return {
+            address
+            for address in self._served
+            if all(name.origin in directory.failed for name in directory.at(address))
+        }

@@ -1,9 +1,16 @@
 """The label ``tulle.publish``: puts its ports into the container's record. That makes the container a
 backend of these ports on all hosts (``resources.port_catalog``).
 
-Services that request the same port queue for it, and the record has each request's *place* in that queue. A
-request includes the network, so replicas share a port only if they publish it on the same network. A
-container on several networks must therefore choose the network that its replicas use (``_with_replicas``).
+Services that request the same port queue for it, and the record has each request's *place* in that queue; 0
+is first. A request identifies its service by a DNS name, which differs between networks. So replicas share a
+port only if they publish it on the same network. A container on several networks must therefore choose the
+network that its replicas use (``_with_replicas``).
+
+For example, a replica of ``web`` is on its project's network ``shop`` and on the outside network ``proxy``:
+
+- If no replica has the port yet, it uses its first network that is not internal.
+- If another replica has the port on ``proxy``, it uses ``proxy`` too, and shares that replica's place.
+- If it alone has the port on ``proxy``, and ``shop`` is its first network, the request moves to ``shop``.
 """
 
 import logging
@@ -44,7 +51,8 @@ class PublishLabels:
         """Give the ports of the label to the one endpoint that gets the clients."""
         labels = container.labels
         self._chosen.pop(container.id, None)
-        if not self._names.domain or LABEL not in {*labels.own, *labels.inherited}:
+        has_dns = bool(self._names.domain)
+        if not has_dns or LABEL not in {*labels.own, *labels.inherited}:
             return record
         endpoints = self._inventory.endpoints_of(container)
         backend = self._with_replicas(container, endpoints)
@@ -62,10 +70,10 @@ class PublishLabels:
             BackendPort(port=str(request.port), target=request.target, place=request.place)
             for request in requests
         )
-        addresses = set(map(str, chosen.ips))
+        addresses = set(map(str, chosen.ips))  # they identify ``chosen`` among the record's endpoints
         with_ports = (
-            structs.replace(endpoint, ports=ports) if addresses.intersection(endpoint.addresses) else endpoint
-            for endpoint in record.endpoints
+            structs.replace(recorded, ports=ports) if addresses.intersection(recorded.addresses) else recorded
+            for recorded in record.endpoints
         )
         return structs.replace(record, endpoints=tuple(with_ports))
 
@@ -79,14 +87,15 @@ class PublishLabels:
         return best not in (None, self._chosen[container.id])
 
     def _from_label(self, container: ContainerInfo, endpoints: Sequence[Endpoint]) -> DesiredBackend:
+        """What the label requests, on the first of the ``endpoints`` whose network is not internal."""
         return desired_backend(container, endpoints, self._open_ports)
 
     def _with_replicas(self, container: ContainerInfo, endpoints: Sequence[Endpoint]) -> DesiredBackend:
-        """The container's backend, on the network where its replicas have the label's first port, if any."""
+        """Like ``_from_label``, but on the network where the container's replicas have the first port."""
         if container.runtime is not Runtime.DOCKER:  # only Docker tells which network came first
             endpoints = sorted(endpoints, key=lambda endpoint: _is_outside_project(container, endpoint))
         preferred = self._from_label(container, endpoints)
-        if preferred.endpoint is None or len(endpoints) == 1:
+        if preferred.endpoint is None or len(endpoints) == 1:  # nothing to publish, or no choice
             return preferred
         request = preferred.requests[0]
         current = self._first_in_queue(container, request, endpoints)
@@ -101,12 +110,13 @@ class PublishLabels:
     ) -> Endpoint | None:
         """The endpoint on the network where the container's service has the best place for the port.
 
-        On a tie, the project's own networks come first, so replicas follow a request that has moved.
+        On a tie, the project's own networks come first, so replicas follow a request that has moved. None if
+        the service has not requested the port on any of these networks.
         """
         ranks: dict[tuple[int, bool, str], Endpoint] = {}
         for endpoint in endpoints:
             its_request = self._queued(container, request, endpoint)
-            can_serve = not endpoint.network.internal and self._containers.name_holder(endpoint)
+            can_serve = not endpoint.network.internal and self._can_have_names(endpoint)
             if can_serve and self._addresses_with(its_request):  # the service is in the queue already
                 rank = its_request.place, _is_outside_project(container, endpoint), its_request.name
                 ranks.setdefault(rank, endpoint)
@@ -123,9 +133,13 @@ class PublishLabels:
         return (
             _is_outside_project(container, old)
             and not _is_outside_project(container, new)
-            and bool(self._containers.name_holder(new))
+            and self._can_have_names(new)
             and self._addresses_with(self._queued(container, request, old)).issubset(old.ips)
         )
+
+    def _can_have_names(self, endpoint: Endpoint) -> bool:
+        """Whether DNS names can be registered for an endpoint now. That needs a running container."""
+        return bool(self._containers.name_holder(endpoint))
 
     def _queued(self, container: ContainerInfo, request: PortRequest, endpoint: Endpoint) -> PortRequest:
         """One of the label's requests on an endpoint's network, with its place in the queue."""

@@ -16,7 +16,9 @@ which the kernel finds it too. For a borrower with the host-side veth ``teXXXX``
     after ``interface_names.rename`` gwXXXX  eth1     eth1     tiXXXX0
     after ``give_back``              eth1             tiXXXX   tiXXXX0
 
-So the lender's alias remembers the lent name, and Docker still finds the borrower as ``tiXXXX0``.
+tulle creates the borrower on the host as ``tiXXXX`` (its ``waiting_name``). Docker moves it into the
+container and appends a number. So the lender's alias remembers the lent name, and Docker still finds the
+borrower as ``tiXXXX0``.
 """
 
 import errno
@@ -50,10 +52,10 @@ async def borrow(container: Container, veth: str, name: str) -> bool:
     """
 
     def work(host: Rtnl, inside: Rtnl) -> bool:
-        holder, lender = find_link(inside, name), find_gwbridge_link(host, inside)
-        if holder is None or lender is None or holder.index != lender.ifindex:
+        named, lender = find_link(inside, name), find_gwbridge_link(host, inside)
+        if named is None or lender is None or named.index != lender.ifindex:
             return False
-        _rename(inside, holder.index, _lender_name(veth), alias=name)
+        _rename(inside, named.index, _lender_name(veth), alias=name)
         return True
 
     return await netns_lookup.run_with_netlink(container, work)
@@ -72,9 +74,10 @@ def give_back(host: Rtnl, inside: Rtnl, veth: str) -> None:
         inside.send([netlink.delete_link(lender.index)])
         return
     name = lender.alias
-    holder = find_link(inside, name)
-    if borrower_veth is not None and holder is not None and holder.index == borrower_veth.peer:
-        _rename(inside, holder.index, waiting_name(veth))  # the borrower still has the name
+    named = find_link(inside, name)
+    if borrower_veth is not None and named is not None and named.index == borrower_veth.peer:
+        # The name is still on the container's end of that veth, which is the borrower.
+        _rename(inside, named.index, waiting_name(veth))
     _rename(inside, lender.index, name)
 
 
@@ -86,14 +89,15 @@ def lent_name(link: Link) -> str:
 def _docker_removed_wrong_interface(host: Rtnl, inside: Rtnl, borrower_veth: Link | None) -> bool:
     """Whether Docker meant to remove the lender, but removed the borrower, which had the lender's name.
 
-    Docker no longer needs the lender once the container is connected to a bridge network. So the signs are
-    that the borrower's veth is gone, and that a default route uses another gateway than docker_gwbridge's.
+    Docker removes its interface on docker_gwbridge when the container joins a bridge network, which then
+    gives it a default route. So there are two signs: the borrower's host-side veth is gone (``borrower_veth``
+    is None), and a default route uses another gateway than docker_gwbridge's.
     """
     if borrower_veth is not None:
         return False
     gwbridge, routes = find_gwbridge_link(host, inside), inside.dump(netlink.list_routes(netlink.MAIN_TABLE))
     gateways = {route.gateway for route in routes if route.is_default}
-    return gwbridge is not None and bool(gateways - {"", str(gwbridge.gateway)})
+    return gwbridge is not None and bool(gateways - {"", str(gwbridge.gateway)})  # "": a route without one
 
 
 def _lender_name(veth: str) -> str:

@@ -6,7 +6,9 @@ routes.
 
 Queries over IPv6 need two more routes: one to the host's DNS server, and one for replies to ::1.
 
-All functions work in the network namespace of the calling thread and raise OSError.
+All functions work in the network namespace of the calling thread and raise OSError. A parameter ``kind`` is a
+netlink message type, such as ``NEWRULE`` or ``DELRULE``, so one function builds the requests to add and to
+remove an object.
 """
 
 import errno
@@ -35,6 +37,7 @@ _EVERYTHING: dict[int, IPv4Network | IPv6Network] = {
     socket.AF_INET6: IPv6Network("::/0"),
 }
 _LAST_RESORT_TABLE = 6783
+_LOOPBACK_METRIC = _LAST_RESORT_TABLE  # unusual, so that it identifies the route for ::1 at its removal
 _UNCHANGED = frozenset({errno.EEXIST, errno.ENOENT, errno.ESRCH, errno.EAFNOSUPPORT})
 """Netlink errors to ignore: the route or rule is already as wanted, or the kernel has no IPv6."""
 
@@ -100,13 +103,13 @@ def _loopback_route(kind: int, link: int | None = None) -> Request:
     """The route that accepts replies to ::1 from tulle's interface, like ``route_localnet`` does for IPv4.
 
     It is safe, because the kernel drops packets that already have the destination ::1 when they arrive. Only
-    a reply to a redirected query gets that address later, from conntrack. The unusual metric identifies the
-    route for its removal.
+    a reply to a redirected query gets that address later, from conntrack. ``link`` is the index of tulle's
+    interface, which a removal does not need.
     """
     flags = (netlink.CREATE | netlink.REPLACE) if kind == netlink.NEWROUTE else 0
     fields = {"family": socket.AF_INET6, "dst_len": 128, "table": netlink.LOCAL_TABLE, "type": netlink.LOCAL}
-    route = Request(kind, flags, fields, (), _UNCHANGED)
-    return netlink.extend_route(route, destination="::1", metric=_LAST_RESORT_TABLE, link=link)
+    route = Request(kind, flags, fields, attributes=(), tolerated=_UNCHANGED)
+    return netlink.extend_route(route, destination="::1", metric=_LOOPBACK_METRIC, link=link)
 
 
 def _uses_ipv6() -> bool:
@@ -133,8 +136,9 @@ def _has_only_ipv6_servers(resolv_conf: Path | None) -> bool:
 def add_last_resort(interface: str, with_ipv6: bool) -> None:
     """Route the DNS queries that have no other route through ``interface``."""
     index = socket.if_nametoindex(interface)
+    families = [socket.AF_INET, socket.AF_INET6] if with_ipv6 else [socket.AF_INET]
     with Rtnl() as rtnl:
-        for family in _EVERYTHING if with_ipv6 else [socket.AF_INET]:
+        for family in families:
             route = netlink.on_link_route(index, _EVERYTHING[family], table=_LAST_RESORT_TABLE)
             if family == socket.AF_INET:
                 _add_with_loopback_source(rtnl, route)
@@ -144,8 +148,8 @@ def add_last_resort(interface: str, with_ipv6: bool) -> None:
 
 
 def _add_with_loopback_source(rtnl: Rtnl, route: Request) -> None:
-    """Add the route with the source address ``NO_ROUTE``. That is a loopback address, so only redirected
-    queries get anywhere.
+    """Add the route with the source address ``NO_ROUTE`` (127.0.53.54). That is a loopback address, so only
+    redirected queries get anywhere.
 
     While the loopback is down, the kernel refuses that address, and the route is added without it. Engines
     bring the loopback up, so this happens only in a namespace from ``ip netns add``.
@@ -162,15 +166,14 @@ def _add_with_loopback_source(rtnl: Rtnl, route: Request) -> None:
 def _routing_rules(kind: int, family: int) -> Sequence[Request]:
     """Send DNS queries to the last-resort table, after all other rules (the kernel's last is 32767).
 
-    The first rule keeps the daemon's own queries (``MARK``) from taking that route.
+    The first rule keeps the daemon's own queries from taking that route. The daemon sends them from inside
+    the container with the packet mark ``MARK``, and they are not redirected.
     """
     dns = RuleKeywords(destination_ports="53:53", table=_LAST_RESORT_TABLE, priority=32769)
+    over_udp = RuleKeywords(ip_protocol=socket.IPPROTO_UDP) | dns
+    over_tcp = RuleKeywords(ip_protocol=socket.IPPROTO_TCP) | dns
     return [
         rule_request(kind, family, UNREACHABLE, _UNCHANGED, mark=MARK, priority=32768),
-        rule_request(
-            kind, family, TO_TABLE, _UNCHANGED, **RuleKeywords(ip_protocol=socket.IPPROTO_UDP) | dns
-        ),
-        rule_request(
-            kind, family, TO_TABLE, _UNCHANGED, **RuleKeywords(ip_protocol=socket.IPPROTO_TCP) | dns
-        ),
+        rule_request(kind, family, TO_TABLE, _UNCHANGED, **over_udp),
+        rule_request(kind, family, TO_TABLE, _UNCHANGED, **over_tcp),
     ]

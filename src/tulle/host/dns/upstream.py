@@ -77,7 +77,7 @@ class Upstream:
         self._is_self = is_self
         self.port = port
         self._avoided_until: dict[str, float] = {}  # the servers that are tried last
-        self._logged_as_silent: set[str] = set()
+        self._logged_as_silent: set[str] = set()  # unlike an avoidance, this lasts until the server replies
         self._last_reply: dict[str, float] = {}  # the time of each server's last useful reply
         self._rotations = itertools.count()
 
@@ -99,22 +99,22 @@ class Upstream:
 
     @property
     def is_silent(self) -> bool:
-        """Whether no server has answered lately."""
+        """Whether all servers are avoided, because they did not answer. Unlike ``silent``, it asks none."""
         return all(server in self._avoided_until for server in self.servers())
 
-    def _in_order(self, content: ResolvConf) -> list[str]:
+    def _in_order(self, config: ResolvConf) -> list[str]:
         """The servers except tulle's own, with the avoided servers last. Drops expired avoidances."""
         now = time.monotonic()
         self._avoided_until = {server: until for server, until in self._avoided_until.items() if until > now}
-        servers = [server for server in content.servers if not self._is_self(server)]
+        servers = [server for server in config.servers if not self._is_self(server)]
         return sorted(servers, key=self._avoided_until.__contains__)
 
-    def _next_servers(self, content: ResolvConf) -> list[str]:
+    def _next_servers(self, config: ResolvConf) -> list[str]:
         """All servers. With the option ``rotate``, each call begins with the next server, but avoided
         servers stay last.
         """
-        servers = self._in_order(content)
-        if servers and "rotate" in content.options:
+        servers = self._in_order(config)
+        if servers and "rotate" in config.options:
             first = next(self._rotations) % len(servers)
             servers = sorted([*servers[first:], *servers[:first]], key=self._avoided_until.__contains__)
         return servers
@@ -129,8 +129,8 @@ class Upstream:
         gateway = self.gateway_for(client)
         if client and gateway and (relayed := await gateway.forward(client, None, query, tcp)):
             return relayed
-        content = self._file.current()
-        reply = await self._race(self._next_servers(content), query, tcp, content)
+        config = self._file.current()
+        reply = await self._race(self._next_servers(config), query, tcp, config)
         return bare_error(query, dns.rcode.SERVFAIL) if reply is None else answer_to(query, reply)
 
     async def silent(self, seconds: float) -> list[str]:
@@ -148,16 +148,17 @@ class Upstream:
                     return []
         return servers
 
-    async def _race(self, servers: list[str], query: bytes, tcp: bool, content: ResolvConf) -> bytes | None:
+    async def _race(self, servers: list[str], query: bytes, tcp: bool, config: ResolvConf) -> bytes | None:
         """Query one server after another, and return the first reply that says NOERROR or NXDOMAIN.
 
-        Without such a reply, return the last error reply; None if no server has replied.
+        Without such a reply, return the last error reply; None if no server has replied. ``tcp`` is about the
+        client, as in ``forward``. Whether the servers are asked only over TCP is an option in ``config``.
         """
         started = time.monotonic()
-        deadline = started + max(self._timeout, content.timeout)
+        deadline = started + max(self._timeout, config.timeout)
         to_ask = deque(servers * ROUNDS)
         error_reply = None
-        with Exchange(query, self.port, tcp, content.over_tcp) as exchange:
+        with Exchange(query, self.port, tcp, config.over_tcp) as exchange:
             # ``exchange.asked`` has the servers that were asked, and have not replied yet.
             while (to_ask or exchange.asked) and (now := time.monotonic()) < deadline:
                 if to_ask:

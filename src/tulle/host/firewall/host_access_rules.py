@@ -1,10 +1,18 @@
-"""Builds the nftables rules for connections between this host and containers. ``host_access`` explains the
-steps.
+"""Builds the nftables rules for connections between this host and containers. ``host_access`` explains why
+they are needed.
 
 The rules are in two tables, because each base chain slows all of the host's traffic. ``table`` builds
 ``tulle-host``, which has the addresses of all containers and only NAT chains. These see only the first packet
 of a connection. ``rules`` returns the rules that every packet must pass, for existing chains of the main
-table.
+table. Each rule is (chain, comment, expressions), and the base chains are:
+
+    chain    table       hook         what these rules do there
+    chosen   tulle-host  output       give a new connection to a container the mark ``OF_HOST``
+    sent     main        output       give its packets the mark ``ROUTED``, which routes them to the bridge
+    source   tulle-host  postrouting  apply SNAT to the connection
+    leaving  main        postrouting  correct the source of IPv6 neighbour solicitations
+    marked   main        prerouting   give ``ROUTED`` to the replies, and to requests for the host's services
+    input    main        input        record other machines in the containers' range
 
 ``gateway.inside`` is the containers' address range. ``gateway.address`` and ``RESOLVER_6`` are their default
 gateway, which is also the DNS server's address.
@@ -44,18 +52,21 @@ from tulle.networks.ipv6 import link_local_address
 CONTAINERS = {4: "containers", 6: "containers6"}
 """The sets of ``tulle-host``, by IP version."""
 ADMITTED, MACHINES = "admitted", "machines"
-"""The sets in the main table."""
+"""The sets in the main table: the containers that may reach the host's services, and the other machines that
+have an address in the containers' range. ``status`` reports a container that takes such an address."""
 _MACHINE_OPTIONS = {"flags": ["timeout", "dynamic"], "timeout": 7 * 24 * 3600, "size": 4096}
 _TCP_RESET = 0x04
 _IPV4_SOURCE = 96  # its offset in bits
 _NAT = 0x30
 """The status bits of connections with SNAT or DNAT."""
-_CHAINS = nft.Chain("chosen", "output", "nat", -110), nft.Chain("source", "postrouting", "nat", 98)
-_OF_HOST, _NOT_OF_HOST = (marks.has(marks.CONNECTION, marks.OF_HOST, op) for op in ("==", "!="))
-_SET_OF_HOST, _SET_ROUTED = (
-    marks.give(marks.CONNECTION, marks.OF_HOST),
-    marks.give(marks.PACKET, marks.ROUTED),
+_CHAINS = (
+    nft.Chain("chosen", hook="output", kind="nat", priority=-110),
+    nft.Chain("source", hook="postrouting", kind="nat", priority=98),
 )
+_OF_HOST = marks.has(marks.CONNECTION, marks.OF_HOST)
+_NOT_OF_HOST = marks.has(marks.CONNECTION, marks.OF_HOST, "!=")
+_SET_OF_HOST = marks.give(marks.CONNECTION, marks.OF_HOST)
+_SET_ROUTED = marks.give(marks.PACKET, marks.ROUTED)
 
 
 def table(gateway: Gateway, port: int, addresses: Sequence[IPv4Address | IPv6Address]) -> list[nft.Command]:
@@ -63,6 +74,7 @@ def table(gateway: Gateway, port: int, addresses: Sequence[IPv4Address | IPv6Add
 
     Connections to the mesh ``port`` and the VXLAN port after it are for other hosts, and are left alone.
     """
+    # A hash of the bridge's MAC address chooses this host's own source address from ``HOST_SOURCES``.
     host_number = zlib.crc32(gateway.mac.encode()) % HOST_SOURCES.num_addresses
     tunnels = [match(field("th", "dport"), {"range": [port, port + 1]}), TCP_UDP]
     rules: list[nft.Rule] = [
@@ -73,7 +85,8 @@ def table(gateway: Gateway, port: int, addresses: Sequence[IPv4Address | IPv6Add
         to_container = match(field(protocol, "daddr"), f"@{CONTAINERS[sources.version]}")
         is_unrouted = match(meta("oifname"), gateway.bridge, "!=")  # no plain route takes it to the bridge
         rules.append(("chosen", "to containers", [to_container, is_unrouted, _SET_OF_HOST]))
-        # TCP gets this host's own link-local source. Other protocols get the address that all hosts share.
+        # TCP gets this host's own link-local source. Otherwise two hosts with the same source port would
+        # break each other's connections. Other protocols get the address that all hosts share.
         as_own = {"snat": {"family": protocol, "addr": str(sources[host_number])}}
         as_shared = {"snat": {"family": protocol, "addr": str(shared)}}
         rules += [
@@ -116,7 +129,7 @@ def rules(gateway: Gateway, dns_ports: Sequence[int], can_rewrite: bool) -> Iter
     for protocol, sources, shared in _snat_sources(gateway):
         seen_as = tracked_destination(protocol, "reply")  # the connection's source after SNAT
         yield "lost_host_marks", f"TCP over {protocol}", [match(seen_as, span(sources)), _SET_OF_HOST]
-        from_gateway = [match(seen_as, str(shared)), NOT_TRANSLATED]
+        from_gateway = [match(seen_as, str(shared)), NOT_TRANSLATED]  # without DNAT
         yield "lost_host_marks", f"other protocols over {protocol}", [*from_gateway, _SET_OF_HOST]
     yield "sent", "connections to containers", [*marks.SENT_BY_HOST, _SET_ROUTED]
     # A neighbour solicitation has the source of the waiting packet (``ndisc_solicit`` in Linux 6.12). Every
@@ -132,6 +145,7 @@ def rules(gateway: Gateway, dns_ports: Sequence[int], can_rewrite: bool) -> Iter
         yield "leaving", "neighbours", [*solicits, put(sender, str(link_local_address(gateway.mac)))]
     yield neighbour_rule(gateway)
     arriving = match(meta("iifname"), gateway.bridge)
+    # With this mark on a container's reply, the kernel's reverse-path check finds a route to the container.
     yield "marked", "for reverse path filters", [_OF_HOST, arriving, _SET_ROUTED]
     # Admitted containers reach the host's services at their default gateway. DNS has rules of its own.
     to_service = [

@@ -34,18 +34,14 @@ _NETWORK_BITS = 32  # of the network's number and its padding, which a key's pre
 
 
 def is_gateway(mac: bytes) -> bool:
-    """Whether this is ``GATEWAY_MAC`` with any network's number, and so stands for another
-    host's IP stack.
-    """
+    """Whether this is ``GATEWAY_MAC`` with any network's number, which stands for another host's IP stack."""
     return mac[:2] == b"\x76\x6e" and not any(mac[4:])  # bytes 2 and 3 are the network's number
 
 
 class Destination(NamedTuple):
-    """An external prefix, as seen by the containers of the network with this number (0:
-    the shared network).
-    """
+    """An external prefix, as seen by the containers of one network."""
 
-    network: int
+    network: int  # its number; 0 is the shared network
     prefix: IPv4Network | IPv6Network
 
 
@@ -69,7 +65,7 @@ def _unpack(raw: bytes) -> Destination:
 
 
 class Standby(NamedTuple):
-    """A working gateway for a destination. It keeps its open TCP connections when another host is chosen."""
+    """A working gateway for a destination. TCP connections through it stay there if another is chosen."""
 
     to: Destination
     host: ShortId
@@ -102,12 +98,14 @@ _CLIENT = Codec(
 _NETWORK = Codec(
     4, lambda number: number.to_bytes(2, "big") + bytes(2), lambda raw: int.from_bytes(raw[:2], "big")
 )
+# Each map's name, key and value. ``number("I", T)`` is a 32-bit number that is read as a ``T``.
 GATEWAYS = Layout("gateways", _DESTINATION, number("I", ShortId))
 STANDBY = Layout("standby", Codec(24, _pack_standby, _unpack_standby), number("I", bool))
 CLIENTS = Layout("clients", _CLIENT, number("I", ShortId))
 SERVED = Layout("served", _DESTINATION, _NETWORK)
-"""The subnets of the isolated networks whose gateway this host is, each with its network's number. When this
-host's IP stack sends an ARP request for a container there, eBPF replies on the container's behalf.
+"""The subnets of the isolated networks whose gateway this host is. When this host's IP stack sends an ARP
+request for a container there, eBPF replies on the container's behalf. The network's number is the value, and
+the keys have 0 in its place.
 """
 
 
@@ -159,14 +157,14 @@ class GatewayEntry(msgspec.Struct, frozen=True):
     """
 
     vxlan: str  # the name of the VXLAN device
-    kind: ClassVar[str] = "route"
+    kind: ClassVar[str] = "route"  # its label in the metric for repairs
 
     def __str__(self) -> str:
         return "the entry for the gateway in the forwarding table of the bridge"
 
     def difference(self, rtnl: Rtnl) -> str:
-        port = interfaces.index_of(self.vxlan)
-        link = rtnl.get(netlink.get_link(self.vxlan)) if port else None
+        """What is wrong with the entry; "" if nothing is, or if the device is missing or on no bridge."""
+        link = rtnl.get(netlink.get_link(self.vxlan)) if interfaces.index_of(self.vxlan) else None
         bridge = link.master if link is not None else None
         if not bridge:
             return ""

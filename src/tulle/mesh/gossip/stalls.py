@@ -40,9 +40,9 @@ class Stalls:
         """When each doubt began, by channel and neighbour."""
         self._linked_at: dict[PeerName, float] = {}
         """When each doubted neighbour last had a link. Its doubts end ``STALLED_AFTER`` seconds later."""
-        self._requested_at: dict[PeerName, float] = {}  # when ``request`` was last called
+        self._requested_at: dict[PeerName, float] = {}  # when ``request`` was last called on the latest link
         self._stalled: set[PeerName] = set()
-        self.due = math.inf
+        self.due = math.inf  # when to call ``tick``
 
     def neighbours(self) -> set[PeerName]:
         """The stalled neighbours that have a link."""
@@ -51,7 +51,7 @@ class Stalls:
     def link_up(self, link: Link, now: float) -> None:
         """Begin the doubt about a new link, unless the neighbour runs Weave Net."""
         if link.peer is not None and link.peer in self._links.natives():
-            self._requested_at.pop(link.peer, None)
+            self._requested_at.pop(link.peer, None)  # the new link gets a request of its own
             self.differs(_NEW_LINK, link.peer, now)
 
     def differs(self, channel: str, peer: PeerName, now: float) -> None:
@@ -77,7 +77,8 @@ class Stalls:
         self._linked_at = {peer: self._linked_at[peer] for peer in doubted_since}
         self._requested_at = {peer: at for peer, at in self._requested_at.items() if peer in doubted_since}
         overdue = {peer for peer, since in doubted_since.items() if now >= since + STALLED_AFTER}
-        # ``link_up`` forgets the request, so that the new link gets its own. A stalled neighbour was asked.
+        # A neighbour becomes stalled only after a request. It then stays stalled while its doubt lasts, even
+        # if a new link has removed it from ``_requested_at``.
         were_asked = self._stalled | self._requested_at.keys()
         self._stalled = overdue & were_asked
         self._send_requests(doubted_since, now)

@@ -18,7 +18,7 @@ class Heartbeat(msgspec.Struct, frozen=True):
 
 class Control(msgspec.Struct, frozen=True):
     """A message between the transports of both ends. ``transport`` is an index into the list of transports
-    that both ends have offered in the handshake."""
+    that both ends have offered in the handshake. That transport defines ``tag`` and ``payload``."""
 
     transport: int
     tag: int
@@ -98,7 +98,7 @@ class Session(Protocol):
     """The protocol of one connection, without I/O: converts bytes to messages and back."""
 
     dialect: str
-    """The name of the payload encoding for channels ("weave")."""
+    """The name of the encoding of channels' payloads. It is "weave" for tulle's own protocol too."""
 
     @property
     def session_key(self) -> bytes | None:
@@ -107,7 +107,7 @@ class Session(Protocol):
     def forget_session_key(self) -> None:
         """The transports have derived their secrets: keep only what this connection needs.
 
-        ``session_key`` is empty then, except in Weave Net's protocol, where datagrams have the same key.
+        ``session_key`` is b"" then, except in Weave Net's protocol, where datagrams have the same key.
         """
 
     @property

@@ -37,9 +37,9 @@ Chance = Callable[[Plan, int], Operation]
 """Makes a random fault or repair for a host. An entry that is listed twice is twice as likely."""
 
 QUALITIES = (
-    Quality(0.002, 0.004),
-    Quality(0.02, 0.02, loss=0.02, duplicate=0.01, reorder=0.05),
-    Quality(0.15, 0.1, loss=0.1, duplicate=0.05, reorder=0.2),
+    Quality(latency=0.002, spread=0.004),
+    Quality(latency=0.02, spread=0.02, loss=0.02, duplicate=0.01, reorder=0.05),
+    Quality(latency=0.15, spread=0.1, loss=0.1, duplicate=0.05, reorder=0.2),
 )
 
 
@@ -52,18 +52,18 @@ NETWORK: tuple[Chance, ...] = (
     lambda plan, host: Heal(),
     lambda plan, host: Block(host, _other(plan, host)),
     lambda plan, host: BreakLinks(host, _other(plan, host)),
-    lambda plan, host: Weather(plan.rng.choice(QUALITIES)),
+    lambda plan, host: Weather(plan.rng.choice(QUALITIES)),  # the latency and loss of all paths
 )
 DAEMONS: tuple[Chance, ...] = (
     lambda plan, host: Crash(host, power=plan.rng.random() < 0.3),
     lambda plan, host: Start(host),
     lambda plan, host: Start(host),
     lambda plan, host: Stall(host, plan.rng.choice((0.3, 3.0, 30.0))),
-    lambda plan, host: Clock(host, plan.rng.choice((-86400.0, -1000.0, 0.0, 3600.0))),
+    lambda plan, host: Clock(host, offset=plan.rng.choice((-86400.0, -1000.0, 0.0, 3600.0))),
 )
 DISKS: tuple[Chance, ...] = (
     lambda plan, host: Start(host, "lost"),  # an empty disk, and a new peer ID
-    lambda plan, host: DiskFull(host, plan.rng.random() < 0.5),
+    lambda plan, host: DiskFull(host, full=plan.rng.random() < 0.5),
 )
 OPERATORS: tuple[Chance, ...] = (
     lambda plan, host: Connect(host, (_other(plan, host),)),
@@ -79,7 +79,8 @@ DISASTERS: tuple[Chance, ...] = (
     lambda plan, host: Start(host, "wiped"),  # an empty disk, but the same peer ID
 )
 MIDDLEBOXES: tuple[Chance, ...] = (
-    lambda plan, host: Filter(host, _other(plan, host), plan.rng.random() < 0.3),
+    # A firewall drops the kernel's tunnels, and with ``datagrams`` all UDP.
+    lambda plan, host: Filter(host, _other(plan, host), datagrams=plan.rng.random() < 0.3),
     lambda plan, host: RestartRouter(plan.rng.randrange(len(plan.settings.sites)) + 1),
 )
 
@@ -88,12 +89,13 @@ def _some_address(plan: Plan) -> IPv4Interface | None:
     """In one of five cases a fixed address, which other containers may request too; else None."""
     if plan.rng.random() < 0.8:
         return None
-    universe = plan.settings.universe
+    universe = plan.settings.universe  # the address range
     address = int(universe.network_address) + plan.rng.randrange(1, 25)
     return IPv4Interface((address, universe.prefixlen))
 
 
 def _some_cluster(plan: Plan) -> None:
+    """Start 2 to 6 hosts. One in ten clusters simulates every frame of the daemons, which is slow."""
     size = plan.rng.randrange(2, 7)
     universe = IPv4Network(plan.rng.choice(("10.32.0.0/27", "10.32.0.0/24", "10.32.0.0/16")))
     frames = plan.rng.random() < 0.1
@@ -107,7 +109,7 @@ def _play(plan: Plan, chances: tuple[Chance, ...], steps: int) -> None:
         host = plan.some_host()
         what = plan.rng.random()
         if plan.rng.random() < 0.1:
-            plan.do(MergeLaws())
+            plan.do(MergeLaws())  # checks that the order of merges does not matter
         if what < 0.35:
             plan.launch(host, plan.rng.choice(("web", "db", "")), _some_address(plan))
         elif what < 0.5:

@@ -96,7 +96,8 @@ class NftTable(ForeignTable):
     """Another firewall's nftables table, read from the kernel as a ``ForeignTable``. Blocking. Raises
     OSError.
 
-    ``bridge`` is tulle's bridge. ``known``: this table's ``cache`` from the last reading.
+    ``decoder`` has the table's family and name, and the netlink socket. ``bridge`` is tulle's bridge.
+    ``known``: this table's ``cache`` from the last reading.
     """
 
     def __init__(
@@ -142,11 +143,15 @@ class NftTable(ForeignTable):
         )
 
     def is_unsafe_to_save(self, chain: str) -> bool:
+        """Whether `iptables-save` could omit the mark of tulle's rules in a chain: see ``needs_xt_marks``."""
         return chain in self._with_native_marks and self.needs_xt_marks
 
 
 def _with_comment(rule: ForeignRule, bridge: str) -> ForeignRule:
-    """Give one of tulle's rules its comment back, which `ebtables-save` omits. Other rules are unchanged."""
+    """Give one of tulle's rules its comment back, which `ebtables-save` omits. Other rules are unchanged.
+
+    Without the comment, the rule is recognized by comparing it with tulle's one rule for each hook.
+    """
     for hook in ("input", "output"):
         (own,) = AcceptedTraffic(bridge).internal(hook, family="bridge")
         if (rule.conditions, rule.verdict) == (own.conditions, own.verdict):
@@ -167,7 +172,8 @@ def read_tables(bridge: str, former: Sequence[NftTable] = ()) -> list[NftTable]:
             family, table = FAMILY_NAMES.get(message.family), text_of(found.get(TABLE, b""))
             if family not in _FAMILIES or table == _SKIPPED_TABLE:
                 continue
-            if lifetime_of(Table(family, table)):  # only tulle's own tables have one
+            is_tulles_own = bool(lifetime_of(Table(family, table)))  # only those tables have a lifetime
+            if is_tulles_own:
                 continue
             if (chain := _filter_chain(family, found)) is not None:
                 base_chains.setdefault((message.family, table), []).append(chain)
@@ -191,7 +197,8 @@ def apply(plan: ChainPlan, accepted: AcceptedTraffic | None, bridge: str) -> Non
     """Replace tulle's rules in a chain, in one transaction. Blocking. Raises OSError.
 
     The requests give positions by the handles of other rules, which their owner may just have replaced. In
-    that case the tables are read again, and a new plan is made from ``accepted``.
+    that case the tables are read again, and a new plan is made from ``accepted``: the traffic to accept, or
+    None to remove tulle's rules.
     """
     for _ in range(_MAX_RETRIES):
         try:
@@ -199,16 +206,19 @@ def apply(plan: ChainPlan, accepted: AcceptedTraffic | None, bridge: str) -> Non
             return
         except FileNotFoundError:  # a rule that a request refers to is gone
             tables = read_tables(bridge)
-            current = {str(each): each for table in tables for each in chain_policy.plans(table, accepted)}
-            chain_name = str(plan)  # includes its table
-            if chain_name not in current:
+            # ``str`` of a plan is the full name of its chain, with the family and the table.
+            by_chain = {str(new): new for table in tables for new in chain_policy.plans(table, accepted)}
+            if str(plan) not in by_chain:  # the chain neither has nor needs tulle's rules any more
                 return
-            plan = current[chain_name]
+            plan = by_chain[str(plan)]
     nft.send(list(_requests(plan)))
 
 
 def _requests(plan: ChainPlan) -> Iterator[Message]:
-    """Insert each planned rule before the foreign rule that follows it, and delete tulle's former rules."""
+    """Insert each of tulle's rules before the foreign rule that follows it, and delete tulle's old rules.
+
+    ``plan.rules`` is the whole chain as it should be, and ``plan.actual`` the chain as it is.
+    """
     table, family = plan.table, FAMILIES[plan.table.family]
     place = attribute(TABLE, name_bytes(table.name)) + attribute(RULE_CHAIN, name_bytes(plan.chain))
     for index, rule in enumerate(plan.rules):
@@ -241,6 +251,7 @@ def _action(verdict: Verdict, uses_xt: bool) -> Expression:
 
 
 def _expression(condition: Condition, uses_xt: bool) -> Expression:
+    """A condition of one of tulle's rules. Its one value is a mark, a range of addresses, or a name."""
     (value,) = condition.values
     operator = "!=" if condition.negated else "=="
     if isinstance(value, Mark):

@@ -43,7 +43,7 @@ class _Merge(NamedTuple):
 
     copy: ListedNetwork
     winner: Network
-    members: Sequence[Summary]
+    containers: Sequence[Summary]
 
 
 class NetworkMerger:
@@ -60,7 +60,11 @@ class NetworkMerger:
     async def vacate(
         self, records: Mapping[str, NetworkRecord], listed: Mapping[str, ListedNetwork], status: NetworkStatus
     ) -> None:
-        """Disconnect the containers of the copies that must yield. Both mappings are by Docker ID."""
+        """Disconnect the containers of the copies that must yield.
+
+        ``records`` and ``listed`` are tulle's and the engine's descriptions of the copies, by Docker ID.
+        ``status`` reports the errors, and backs off after them.
+        """
         self.vacated = set()
         self._tried.intersection_update(records)
         losers = [
@@ -77,37 +81,45 @@ class NetworkMerger:
         ]
         possible = list(filter(self._keeps_user_choices, merges))
         for merge in _without_overlaps(possible, await list_networks(self._engine)):
-            describe = partial(unusable_network, merge.copy.name)
-            await status.attempt(merge.copy.id, partial(self._vacate, merge), describe)
+            describe_error = partial(unusable_network, merge.copy.name)
+            await status.attempt(merge.copy.id, partial(self._vacate, merge), describe_error)
 
     def _winning_twin(self, record: NetworkRecord) -> Network | None:
-        """The twin to which this copy must yield; None if there is none. Also None unless both twins have
-        containers: an unused twin is replaced without a merge.
+        """The twin to which this copy must yield; None if it needs no merge.
+
+        A merge needs containers on both twins, because an unused twin is simply replaced.
         """
-        channel = self._networks.channel
+        channel = self._networks.channel  # the gossiped networks of the cluster
         network = channel.live.get(record.network_id)
-        if network is None or channel.owns_name(network) or not self._networks.used(network.id):
+        if network is None or channel.owns_name(network):  # no isolated network, or it is the winner
             return None
-        winner = channel.find(network.name)
-        return winner if winner and are_twins(network, winner) and channel.hosts.users(winner) else None
+        if not self._networks.used(network.id):  # by the containers of this host
+            return None
+        winner = channel.find(network.name)  # the network to which the name refers on all hosts
+        if not winner or not are_twins(network, winner):
+            return None
+        hosts_with_containers = channel.hosts.users(winner)
+        return winner if hosts_with_containers else None
 
     def _keeps_user_choices(self, merge: _Merge) -> bool:
         """Whether no container needs the copy's ID, and all can keep their fixed addresses."""
-        copy, winner, members = merge
+        copy, winner, containers = merge
         # A network mode other than the copy's name may be its Docker ID, or a prefix of that.
-        modes = {summary.host_config.network_mode for summary in members} - {copy.name, ""}
-        fixed = filter(None, (summary.networks[copy.name].fixed_address for summary in members))
+        modes = {summary.host_config.network_mode for summary in containers} - {copy.name, ""}
+        fixed = filter(None, (summary.networks[copy.name].fixed_address for summary in containers))
+        # Hosts advertise only the addresses that IPAM does not keep unique. IPAM allocates the upper half of
+        # a subnet (``core.networks.addresses``), so an address there may be in use without being ``taken``.
         taken = self._networks.channel.hosts.held_elsewhere(winner)
-        lower_half = next(winner.range.subnets())  # ``taken`` is only known for this half
+        lower_half = next(winner.range.subnets())
         are_free = all(ip in lower_half and ip not in taken for ip in map(IPv4Address, fixed))
-        needs_docker_id = copy.id.startswith(tuple(modes))
+        needs_docker_id = any(copy.id.startswith(mode) for mode in modes)
         return are_free and not needs_docker_id
 
     async def _vacate(self, merge: _Merge) -> None:
         copy = merge.copy
         log.info("the network %s was created twice, so its containers here move to the other", copy.name)
         self.vacated.add(copy.id)
-        for summary in merge.members:
+        for summary in merge.containers:
             if summary.alive:
                 await self._disconnect(summary.id, copy.name)
                 self._tried.add(copy.id)
@@ -120,7 +132,7 @@ def _without_overlaps(merges: list[_Merge], engine_networks: Sequence[ListedNetw
 
     def overlaps(merge: _Merge) -> bool:
         # Docker does not list the bridge for `ports` among a container's networks.
-        others = {GWBRIDGE}.union(*(summary.networks for summary in merge.members)) - {merge.copy.name}
+        others = {GWBRIDGE}.union(*(summary.networks for summary in merge.containers)) - {merge.copy.name}
         return any(merge.winner.range.overlaps(subnet) for name in others for subnet in subnets.get(name, ()))
 
     remaining = [merge for merge in merges if not overlaps(merge)]

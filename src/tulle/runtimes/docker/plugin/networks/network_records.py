@@ -34,23 +34,23 @@ SWARM = "tulle.swarm"
 KEEP_ID = f"{OWN_LABELS}keep-id"
 """The option that says whether a network must keep its Docker ID (``id_keeping``)."""
 
-_UNKNOWN = "?"
+_UNPUBLISHED, _UNKNOWN = "", "?"  # values of ``NetworkRecord.isolated``
 
-_OF_BRIDGES = "com.docker.network.bridge."
+_BRIDGE_OPTION = "com.docker.network.bridge."
 _FIXED = {
-    f"{_OF_BRIDGES}enable_icc": ("true", "use --opt tulle.closed=true, and the label tulle.allow"),
-    f"{_OF_BRIDGES}enable_ip_masquerade": ("true", "outside, containers always have the host's address"),
-    f"{_OF_BRIDGES}host_binding_ipv4": ("0.0.0.0", "publish ports with an address: -p 127.0.0.1:80:80"),
-    f"{_OF_BRIDGES}gateway_mode_ipv4": ("nat", "outside, containers always have the host's address"),
-    f"{_OF_BRIDGES}gateway_mode_ipv6": ("nat", "outside, containers always have the host's address"),
-    f"{_OF_BRIDGES}inhibit_ipv4": ("false", "use --internal for a network without a gateway"),
+    f"{_BRIDGE_OPTION}enable_icc": ("true", "use --opt tulle.closed=true, and the label tulle.allow"),
+    f"{_BRIDGE_OPTION}enable_ip_masquerade": ("true", "outside, containers always have the host's address"),
+    f"{_BRIDGE_OPTION}host_binding_ipv4": ("0.0.0.0", "publish ports with an address: -p 127.0.0.1:80:80"),
+    f"{_BRIDGE_OPTION}gateway_mode_ipv4": ("nat", "outside, containers always have the host's address"),
+    f"{_BRIDGE_OPTION}gateway_mode_ipv6": ("nat", "outside, containers always have the host's address"),
+    f"{_BRIDGE_OPTION}inhibit_ipv4": ("false", "use --internal for a network without a gateway"),
     "com.docker.network.container_iface_prefix": ("", "use interface_name, or `tulle set --interface`"),
     "com.docker.network.enable_ipv4": ("true", "containers always have IPv4 addresses"),
 }
 """Options of Docker's own networks that tulle accepts only with Docker's default value. Each has that value,
 and the advice for a user who has given another."""
 
-IGNORED = (f"{_OF_BRIDGES}name", f"{_OF_BRIDGES}default_bridge")
+IGNORED = (f"{_BRIDGE_OPTION}name", f"{_BRIDGE_OPTION}default_bridge")
 """Options that only concern the host's bridge device, and mean nothing to containers."""
 
 
@@ -58,7 +58,7 @@ class Scope(Enum):
     """What a Docker network is in the cluster."""
 
     SHARED = auto()
-    """A part of the shared network."""
+    """A subnet of the shared network, which is not isolated from its other subnets."""
     UNPUBLISHED = auto()
     """An isolated network that was just created, and that other hosts do not have yet."""
     ISOLATED = auto()
@@ -81,13 +81,16 @@ class NetworkRecord(msgspec.Struct, frozen=True, dict=True):
     reserved: tuple[str, ...] = ()
     """Addresses that are not allocated automatically (``--aux-address``)."""
     isolated: str | None = None
-    """Stores ``scope``. None: shared; "": unpublished; "?": unknown; else the ``network_id``."""
+    """The stored form of ``scope`` and ``network_id``, which are easier to read.
+
+    It is None for SHARED, "" for UNPUBLISHED, "?" for UNKNOWN, and the cluster-wide ID for ISOLATED.
+    """
     swarm: str = ""
     """Its name, if a swarm has created it to be isolated."""
     eth_names: bool = False
     """Its interfaces are named ``ethN``, as on a bridge. For the exceptions, see ``NetworkLinks``."""
     ipv6: bool = True
-    """Whether its containers get IPv6 addresses. Only for a swarm's network, or a part of the shared one."""
+    """Whether its containers get IPv6 addresses. It applies only to a swarm's network and to SHARED."""
 
     @cached_property
     def scope(self) -> Scope:
@@ -175,9 +178,11 @@ class NetworkRecords:
     def routed(self, in_use: Collection[str]) -> Routed:
         """The subnets with and without the host as their default gateway.
 
-        An unrouted subnet also cuts off a routed network that overlaps it. So such an isolated network is
-        listed only while it has containers here: its Docker ID is ``in_use``. ``RoutedNetworks`` then narrows
-        the subnet to those containers' addresses.
+        Isolated networks may overlap others, and a subnet that is listed as unrouted also cuts off a routed
+        network where they overlap. So an unrouted isolated network with such an overlap is listed only while
+        it has containers here. ``RoutedNetworks`` then narrows its subnet to those containers' addresses.
+
+        ``in_use``: the Docker IDs of the networks with containers here.
         """
         routed = [network.subnet for network in self._known.values() if network.routed]
 
@@ -202,7 +207,7 @@ class NetworkRecords:
         self._known[network.ident] = network
 
     async def add_durably(self, network: NetworkRecord) -> None:
-        """``add`` a new network, and wait for the disk. After an error, the network is unknown."""
+        """``add`` a new network, and wait for the disk. If that fails, its record is removed again."""
         self.add(network)
         try:
             await self.saved()
@@ -215,7 +220,7 @@ class NetworkRecords:
         await self._store.saved()
 
     def remove(self, ident: str) -> None:
-        """Delete a network; an unknown one is no error."""
+        """Delete a network's record, if it has one."""
         if ident in self._known:
             # Docker has removed it in any case. The next daemon drops a record that the engine does not list.
             with suppress(StorageError):
@@ -225,10 +230,13 @@ class NetworkRecords:
             self.just_removed.add(ident)
 
     def set_removed_here(self, isolated: str, removed: bool = True) -> None:
-        """Add an isolated network to ``removed_here``, or take it out. Raises StorageError."""
+        """Add the cluster-wide ID ``isolated`` to ``removed_here``, or take it out. Raises StorageError."""
         if (isolated in self.removed_here) != removed:
             self._store.save_soon([Save(_REMOVED, isolated, b"" if removed else None)])
-            self.removed_here ^= {isolated}
+            if removed:
+                self.removed_here.add(isolated)
+            else:
+                self.removed_here.remove(isolated)
 
     def _check_apart(self, network: NetworkRecord, other: NetworkRecord) -> None:
         """Refuse overlapping subnets, except for the default subnet and for isolated networks."""
@@ -256,7 +264,11 @@ def unknown_network(ident: str) -> UserError:
 def make_network(
     request: NetworkCreation, largest_mtu: int, multicast: bool = True, ipv6: bool = True
 ) -> NetworkRecord:
-    """The network that a request describes; ``multicast`` and ``ipv6`` are defaults. Raises UserError."""
+    """The record for Docker's request to create a network. Raises UserError.
+
+    ``multicast`` applies unless the request has that option. With ``ipv6`` the record always has IPv6, and
+    without it only if the request has an IPv6 subnet or turns IPv6 on by an option.
+    """
     if not request.ipv4:
         raise UserError("a tulle network needs an IPv4 subnet; leave out --ipv4=false (enable_ipv4: false)")
     if len(request.ipv4) > 1:
@@ -266,7 +278,7 @@ def make_network(
     given = _driver_options(options.get(plugin_messages.GENERIC) or {})
     subnet = plugin_messages.subnet(data.pool or "")
     gateway = plugin_messages.interface(data.gateway).ip if data.gateway else None
-    own_ipam = data.address_space == SPACE
+    own_ipam = data.address_space == SPACE  # only the pools of tulle's IPAM driver are in that space
     means_no_gateway = gateway == subnet.network_address  # tulle's IPAM driver reports that for "none"
     is_dockers_default = not own_ipam and gateway == subnet.network_address + 1  # it stands for the host
     if means_no_gateway or is_dockers_default:
@@ -283,7 +295,7 @@ def make_network(
             str(plugin_messages.interface(str(aux_address)).ip)
             for aux_address in (data.aux_addresses or {}).values()
         ),
-        isolated=None if own_ipam else "",  # the scope is SHARED, or else UNPUBLISHED
+        isolated=None if own_ipam else _UNPUBLISHED,  # None: the scope is SHARED
         swarm=given.get(SWARM, ""),
         eth_names=True,
         ipv6=ipv6 or bool(request.ipv6) or network_options.ipv6(given, default=False),
@@ -296,18 +308,20 @@ def check_options(request: NetworkCreation, network: NetworkRecord) -> None:
     Only for new networks of users: existing ones may have such options.
     """
     given = _driver_options((request.options or {}).get(plugin_messages.GENERIC) or {})
-    for name, is_set in ((CLOSED, network_options.closed(given)), (IPV6[0], not network_options.ipv6(given))):
-        if name in given and is_set and (network.scope is Scope.SHARED or network.swarm):
+    ipv6_option = IPV6[0]  # tulle's own name for it
+    restrictions = {CLOSED: network_options.closed(given), ipv6_option: not network_options.ipv6(given)}
+    for name, restricts in restrictions.items():
+        if name in given and restricts and (network.scope is Scope.SHARED or network.swarm):
             raise UserError(
                 f"{name} is only for isolated networks outside of swarms; leave out --ipam-driver"
             )
     if request.ipv6 and not network_options.ipv6(given):
-        raise UserError(f"--ipv6 (enable_ipv6: true) contradicts {IPV6[0]}=false; leave one of them out")
+        raise UserError(f"--ipv6 (enable_ipv6: true) contradicts {ipv6_option}=false; leave one of them out")
     network_options.switch(given, (KEEP_ID,), default=False)  # only validates it
     for name, value in given.items():
         if name in (*network_options.ALL, *IGNORED, SWARM, KEEP_ID):
             continue
-        default, advice = _FIXED.get(name, ("", "leave it out"))
+        default, advice = _FIXED.get(name, ("", "leave it out"))  # any other option must be empty
         is_default = value.lower() == default or (default, value) == ("true", "1")
         if not is_default:
             raise UserError(f"a tulle network cannot have the option {name[:80]}={value[:60]}: {advice}")

@@ -20,7 +20,8 @@ class NetworkSync(ABC):
     """What the driver calls when Docker creates, uses or removes one of its networks."""
 
     scope = "local"
-    """Docker's scope of the driver's networks: "global" in a swarm."""
+    """Docker's scope of the driver's networks: "global" in a swarm. It is unrelated to a record's ``scope``,
+    which says whether a network is shared or isolated."""
 
     @abstractmethod
     async def admit(self, record: NetworkRecord) -> NetworkRecord:
@@ -68,12 +69,14 @@ class SharedOnly(NetworkSync):
         self._ipam, self.scope = ipam, scope
 
     async def admit(self, record: NetworkRecord) -> NetworkRecord:
+        # In a swarm, the swarm allocates the addresses of all nodes. Outside of one, the network must use
+        # tulle's IPAM driver (``own_ipam``), or be in tulle's address range (``covers``).
         if self.scope == "local" and not record.own_ipam and not self._ipam.covers(record.subnet):
             raise UserError(
                 f"Docker would allocate the addresses of this network ({record.subnet}) without knowing"
                 " those on other hosts; add --ipam-driver tulle (in a compose file: ipam: {driver: tulle})"
             )
-        return msgspec.structs.replace(record, isolated=None)
+        return msgspec.structs.replace(record, isolated=None)  # its scope becomes SHARED
 
     async def of(self, record: NetworkRecord) -> Network:
         if self.scope == "local" and record.scope is not Scope.SHARED:

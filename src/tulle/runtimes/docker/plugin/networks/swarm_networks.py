@@ -32,12 +32,16 @@ class SwarmNetworks(NetworkSync):
         """Whether the engine's API has responded. Before that, ``allocate`` gets only existing networks."""
 
     async def allocate(self, request: NetworkAllocation) -> dict[str, dict[str, str]]:
-        """The options that all nodes get for a network. A new network gets ``SWARM``, with its name, which
-        makes it isolated. The nodes validate the other options, because users see their errors.
+        """The options that all nodes get for a network. The option ``SWARM``, with its name, isolates it.
 
-        After an election, a manager asks again for existing networks. Networks that earlier versions created
-        have no options, and stay a part of the shared network. Raises UserError if a network may be new,
-        because the response is final. The swarm repeats a refused request.
+        After an election, a manager also asks for existing networks, so there are these cases:
+
+        - The network has ``SWARM`` already, and keeps its options.
+        - It is new, and gets ``SWARM``. The nodes validate its other options, because users see their errors.
+        - An earlier version has created it. It has no options, and stays a part of the shared network.
+
+        Only the engine can tell the last two apart. If it does not respond and the network may be new, this
+        raises UserError: a response would be final, whereas the swarm repeats a refused request.
         """
         options = request.options or {}
         if SWARM in options:
@@ -55,7 +59,8 @@ class SwarmNetworks(NetworkSync):
                 raise UserError(f"{effect}: {error}", 503) from error
             return {"Options": {}}
         failures.resolved(request.network_id)
-        return {"Options": {} if found.driver else {**options, SWARM: found.name}}  # no driver: it is new
+        is_new = not found.driver
+        return {"Options": {**options, SWARM: found.name} if is_new else {}}
 
     async def free(self, request: NetworkRemoval) -> dict[str, str]:
         failures.resolved(request.network_id)
@@ -63,9 +68,9 @@ class SwarmNetworks(NetworkSync):
 
     async def admit(self, record: NetworkRecord) -> NetworkRecord:
         """The record of a network that the engine is creating, linked to its cluster network."""
-        # ``swarm``: the value of the option ``SWARM``
-        isolated = self._network(record).id if record.swarm else None
-        return msgspec.structs.replace(record, isolated=isolated)
+        # ``record.swarm`` is the value of the option ``SWARM``. None stands for the shared network.
+        network_id = self._network(record).id if record.swarm else None
+        return msgspec.structs.replace(record, isolated=network_id)
 
     async def of(self, record: NetworkRecord) -> Network:
         """The tulle network behind a Docker network."""
@@ -74,7 +79,10 @@ class SwarmNetworks(NetworkSync):
     async def removed(self, record: NetworkRecord) -> None:
         """The last task of this node that used a network has exited. The last node removes it everywhere."""
         network = self.networks.channel.live.get(record.network_id)
-        if network is not None and not self.networks.channel.needs.preventing(network):
+        if network is None:
+            return
+        hosts_needing_it = self.networks.channel.needs.preventing(network)
+        if not hosts_needing_it:
             self.networks.remove(network)
 
     def _network(self, record: NetworkRecord) -> Network:
