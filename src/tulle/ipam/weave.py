@@ -3,6 +3,10 @@
 tulle uses this format with all peers. It is Go's ``gob`` encoding, whose types are declared first below.
 Gossip and broadcasts contain a ``State``. Unicasts begin with a byte for their kind; kinds from 0x80 on are
 only for tulle peers. Functions that decode raise BadMessage and nothing else.
+
+The *election* is the IPAM bootstrap, in which the *electors* agree by Paxos on the peers that first share the
+range (``paxos``). Functions that encode a state take ``me`` and ``wall``, because Weave Net's format has
+fields for the sender's peer ID and its Unix time. tulle ignores both fields when it decodes.
 """
 
 import struct
@@ -132,7 +136,7 @@ _WITH_RANGE: dict[int, Callable[[Range], Direct]] = {
 
 
 def encode_state(state: State, me: PeerName, wall: float) -> bytes:
-    """Encode a payload of gossip. ``wall`` is Unix time."""
+    """Encode a payload of gossip."""
     return gob.encode((_STATE, _state_value(state, me, wall)))
 
 
@@ -253,7 +257,7 @@ def clean_nickname(text: str) -> str:
 def _read_votes(value: Mapping[tuple[int, int], dict[str, Any]]) -> dict[NodeId, Vote]:
     if len(value) > MAX_ELECTORS:
         raise BadMessage(f"more than {MAX_ELECTORS} electors")
-    return {NodeId(_peer(name), uid): _read_vote(claim) for (name, uid), claim in value.items()}
+    return {NodeId(_peer(name), uid): _read_vote(vote) for (name, uid), vote in value.items()}
 
 
 def _read_vote(value: dict[str, Any]) -> Vote:

@@ -59,7 +59,7 @@ class Monitoring:
             self._monitored |= mesh.peers().keys()
         self._apply(now)
         lost_a_link = [
-            peer for peer, links in self._neighbours_of.items() if peer in before and before[peer] - links
+            peer for peer, after in self._neighbours_of.items() if peer in before and before[peer] - after
         ]
         self._check(lost_a_link, now)
         self._next_round = self._schedule.next_round(now.mono) if len(mesh.peers()) > 1 else math.inf
@@ -83,7 +83,7 @@ class Monitoring:
         """Send suspicions for the monitored hosts that missed a probe, and probe the hosts that others
         suspect.
 
-        Returns the number of these hosts.
+        Returns the number of these hosts, which tells the node whether anything has happened.
         """
         missed, self._missed = self._missed & self._monitored, set()
         if missed:
@@ -120,9 +120,9 @@ class Monitoring:
             return
         weave_net = self._mesh.neighbours_without(Suspicions.name)
         for peer in sorted(missed):
-            links = self._neighbours_of.get(peer, set()) - weave_net
-            if len(links) > RINGS:  # otherwise all its neighbours are monitors
-                self._suspicions.report(peer, links, now)
+            recipients = self._neighbours_of.get(peer, set()) - weave_net
+            if len(recipients) > RINGS:  # otherwise all its neighbours are monitors
+                self._suspicions.report(peer, recipients, now)
 
     def _is_monitor_of(self, peer: PeerName, weave_net: Set[PeerName]) -> bool:
         """Whether this host is one of the peer's successors on the hash rings, among the peer's neighbours.
@@ -141,11 +141,13 @@ class Monitoring:
         """Tell the transports and the mesh which paths are in use or monitored."""
         in_use = frozenset(self._in_use_until)
         # A failed link is probed as if it were in use: it gets no traffic until a probe shows its recovery.
-        failed = {peer for peer, links in self._neighbours_of.items() if self._mesh.self_name not in links}
+        me = self._mesh.self_name
+        failed = {peer for peer, its_neighbours in self._neighbours_of.items() if me not in its_neighbours}
         self._transports.set_activity(in_use | failed, frozenset(self._monitored), now)
         self._mesh.links_in_use = in_use
 
     def _check(self, peers: Iterable[PeerName], now: Instant) -> None:
+        """Probe these peers immediately, unless all paths are probed every second anyway."""
         if not self._monitors_all:
             self._transports.check_now(set(peers), now)
 

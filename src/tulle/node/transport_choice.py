@@ -48,14 +48,14 @@ class TransportChoice:
         self.chosen: str | None = None
         """The transport in use. The caller sets it from ``best``."""
         self.last: str | None = None
-        """The last transport in use, even while there is none."""
+        """The last transport in use, even while there is none. The caller sets it too."""
         self.favourite = usable[0] if usable else None
         """The transport for which a new link waits."""
         self._wait_until = now + GRACE + extra_timeout
         # When ``take_doubt`` becomes true. Infinite once it has been true, or a transport has worked.
         self._report_at = now + NEW_LINK_TIMEOUT + extra_timeout
-        self._trial_ends: dict[str, float] = {}
-        """The transports that work, each with the time from which it may be preferred."""
+        self._working: dict[str, float] = {}
+        """The transports that work, each with the end of its trial. That time may have passed."""
         self._failures: dict[str, list[float]] = {}  # the times of each transport's recent failures
 
     def works(self, transport: str, now: float) -> None:
@@ -64,11 +64,11 @@ class TransportChoice:
         trial = min(TRIAL * 2 ** max(0, recent - _FREE_FAILURES), MAX_TRIAL) if recent else 0.0
         if transport in self.offered:
             self._report_at = math.inf
-            self._trial_ends.setdefault(transport, now + trial)
+            self._working.setdefault(transport, now + trial)
 
     def fails(self, transport: str, now: float) -> None:
         """Frames do not pass with this transport any more."""
-        self._trial_ends.pop(transport, None)
+        self._working.pop(transport, None)
         recent = [failed for failed in self._failures.get(transport, ()) if failed > now - FAILURE_MEMORY]
         self._failures[transport] = [*recent, now]
 
@@ -81,8 +81,10 @@ class TransportChoice:
 
     @property
     def is_cut_off(self) -> bool:
-        """Whether no transport works, although each had time to prove it."""
-        return self.chosen is None and (self.last is not None or self._report_at == math.inf)
+        """Whether no transport is in use, although the link is past its start: a transport has worked, or
+        ``NEW_LINK_TIMEOUT`` was reported."""
+        is_past_start = self.last is not None or self._report_at == math.inf
+        return self.chosen is None and is_past_start
 
     def best(self, now: float) -> str | None:
         """The transport to use; None if none works, or if a new link still waits for its ``favourite``.
@@ -90,24 +92,25 @@ class TransportChoice:
         The current transport needs no trial while it works. If all working transports are on trial, the best
         of them is used.
         """
-        working = [transport for transport in self.offered if transport in self._trial_ends]
+        working = [transport for transport in self.offered if transport in self._working]
         if now < self._wait_until and self.chosen is None and self.favourite not in working:
             return None
-        proven = (name for name in working if name == self.chosen or self._trial_ends[name] <= now)
+        proven = (name for name in working if name == self.chosen or self._working[name] <= now)
         return next(proven, working[0] if working else None)
 
     def trial(self, transport: str, now: float) -> float | None:
         """Seconds that this transport must still work before it is preferred; None if it is not on trial."""
-        until = self._trial_ends.get(transport, -math.inf)
+        until = self._working.get(transport, -math.inf)
         return until - now if until > now and transport != self.chosen else None
 
     def next_review(self) -> float:
         """When the result of ``best`` or ``take_doubt`` may change without an event."""
         if self.chosen is None:
-            return min(self._report_at, self._wait_until if self._trial_ends else math.inf)
+            # The end of the wait for the ``favourite`` matters only if another transport works.
+            return min(self._report_at, self._wait_until if self._working else math.inf)
         review = math.inf  # the first end of a trial among better transports
         for transport in self.offered:
             if transport == self.chosen:
                 break
-            review = min(review, self._trial_ends.get(transport, math.inf))
+            review = min(review, self._working.get(transport, math.inf))
         return review

@@ -1,6 +1,8 @@
 """Formats the status report as text: the output of ``tulle status`` and ``tulle status NAME``.
 
-The layout follows Weave Net, whose "services" are parts of the daemon, such as IPAM and DNS.
+The layout follows Weave Net, whose "services" are parts of the daemon, such as IPAM and DNS. So do the
+report's fields: ``router`` is the mesh, the ``name`` of a host or peer is its peer ID, and ``nick_name`` its
+host name. ``EXPOSED_HOST`` is the entry among the containers that stands for the host's own address.
 """
 
 from collections import Counter
@@ -45,9 +47,9 @@ def status(report: Report) -> str:
 
 def summary(report: Report) -> str:
     """One line about hosts and containers, and the problems."""
-    problems, silent = attention(report), no_response_line(report)
-    overview = _overview(report, is_healthy=not (problems or silent))
-    return _lines(filter(None, [overview, openness(report), missing_line(report), silent])) + problems
+    problems, no_response = attention(report), no_response_line(report)
+    overview = _overview(report, is_healthy=not (problems or no_response))
+    return _lines(filter(None, [overview, openness(report), missing_line(report), no_response])) + problems
 
 
 def attention(report: Report) -> str:
@@ -59,15 +61,18 @@ def attention(report: Report) -> str:
 def _overview(report: Report, is_healthy: bool) -> str:
     """How many hosts and containers there are, in one line."""
     gossiping = {host.name for host in report.hosts if host.connected}
-    owners = {share.peer for share in shares(report)}
-    known = gossiping | {  # an absent host is counted if it is a permanent member, or keyless with addresses
+    address_owners = {share.peer for share in shares(report)}
+    # A "keyless" host is not a member, as in an unauthenticated cluster. It is expected if it owns addresses.
+    expected = {
         host.name
         for host in report.hosts
-        if host.role == "permanent" or (host.role == "keyless" and host.name in owners)
+        if host.role == "permanent" or (host.role == "keyless" and host.name in address_owners)
     }
+    known = gossiping | expected
     # Frames may fail to reach a host even if gossip does.
     connected = gossiping - {host.name for host in report.hosts if listed_state(host) == "unreachable"}
-    hosts = f"{len(connected)} of {len(known)} hosts" if known > connected else f"{len(connected)} hosts"
+    are_some_missing = len(connected) < len(known)
+    hosts = f"{len(connected)} of {len(known)} hosts" if are_some_missing else f"{len(connected)} hosts"
     attached = len({container.container for container in report.containers} - {EXPOSED_HOST})
     words = [
         f"{hosts} connected" if len(known) > 1 else "no other hosts",
@@ -144,22 +149,22 @@ def _container_section(report: Report) -> list[tuple[str, str]]:
 
 def _mesh_rows(report: Report) -> list[tuple[str, str]]:
     router = report.router
-    states = Counter(connection.state for connection in router.connections)
-    links = Counter(
+    own_states = Counter(connection.state for connection in router.connections)
+    all_peers_states = Counter(
         "established" if connection.established else "pending"
         for peer in router.peers
         for connection in peer.connections
     )
-    counted = _counts(states, CONNECTION_STATES)
-    linked = _counts(links, ("established", "pending"))
+    own_counts = _counts(own_states, CONNECTION_STATES)
+    all_counts = _counts(all_peers_states, ("established", "pending"))
     return [
         ("Name", label(router.name, router.nick_name)),
         *([("HostKey", router.host_key)] if router.host_key else []),
         ("Encryption", _switch(router.encryption)),
         ("PeerDiscovery", _switch(router.peer_discovery)),
         ("Targets", str(len(router.targets))),
-        ("Connections", f"{len(router.connections)}" + (f" ({counted})" if counted else "")),
-        ("Peers", f"{len(router.peers)}" + (f" (with {linked} connections)" if linked else "")),
+        ("Connections", f"{len(router.connections)}" + (f" ({own_counts})" if own_counts else "")),
+        ("Peers", f"{len(router.peers)}" + (f" (with {all_counts} connections)" if all_counts else "")),
         *_direct_path_rows(router.direct_paths),
         *([("IdlePeers", f"{len(router.idle_peers)} (connected on demand)")] if router.idle_peers else []),
         ("DataPath", _data_path(router)),
@@ -295,16 +300,16 @@ def dns(report: Report) -> str:
     if report.dns is None:
         return "the DNS server is turned off (launched with --no-dns)\n"
     suffix = "." + report.dns.domain.lower()
-    known = nicknames(report)
-    in_engine = {
+    host_names = nicknames(report)
+    engine_ids = {
         container.container: container.engine_id for container in report.containers if container.engine_id
     }
     rows = [
         (
             entry.hostname[: -len(suffix)] if entry.hostname.lower().endswith(suffix) else entry.hostname,
             entry.address,
-            truncated_id(in_engine.get(entry.container_id, entry.container_id)),
-            label(entry.origin, known.get(entry.origin, "")),
+            truncated_id(engine_ids.get(entry.container_id, entry.container_id)),
+            label(entry.origin, host_names.get(entry.origin, "")),
         )
         for entry in report.dns.entries
         if not entry.tombstone
@@ -343,8 +348,8 @@ def groups(report: Report) -> str:
     """Multicast groups with the peers that have members, then the peers that receive all groups."""
     router = report.router
     labels = {peer.name: label(peer.name, peer.nick_name) for peer in router.peers}
-    listening: dict[str, list[str]] = {}
-    selective = set()
+    listening: dict[str, list[str]] = {}  # the peers of each group
+    selective = set()  # the peers that want only their own groups; all others receive every group
     for interest in router.multicast_interests:
         if not interest.everything:
             selective.add(interest.peer)

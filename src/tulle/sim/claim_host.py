@@ -38,7 +38,7 @@ SERVICES: dict[str, dict[str, Access]] = {
 
 @dataclass(eq=False)
 class Copy:
-    """A volume on one host."""
+    """One host's copy of a volume."""
 
     location: Location
     has_files: bool = False
@@ -77,7 +77,8 @@ class ClaimHost:
     def create(self, service: str) -> None:
         self.containers.setdefault(service, Container())
         for name in SERVICES[service].keys() - self.disk.keys():
-            self.disk[name] = Copy(Location(name, "/", f"{self} {name} {next(self._serials)}"))
+            fingerprint = f"{self} {name} {next(self._serials)}"
+            self.disk[name] = Copy(Location(path=name, mount_point="/", fingerprint=fingerprint))
 
     def start(self, service: str) -> bool:
         """Returns whether the start was allowed."""
@@ -104,7 +105,10 @@ class ClaimHost:
             self.channel.claim(claim)
 
     def release(self, service: str) -> None:
-        """End the claims on a service's data, by gossiping a record that ends each claim."""
+        """End the claims on a service's data, by gossiping a record that ends each claim.
+
+        The claims that were in effect (``standing``) end as released: no other copy has replaced their data.
+        """
         owners = self.owners
         for claim in released_by(owners, service):
             self.channel.claim(ending(claim, is_released=claim in owners.standing))
@@ -117,6 +121,7 @@ class ClaimHost:
         return [name for name in running if self.is_on and not owners.obstacle(self.id, self._observed(name))]
 
     def hear(self, other: ClaimHost, hosts: Set[PeerName], now: Instant) -> None:
+        """Receive what ``other`` knows about these ``hosts``."""
         gossip(other.channel, other.id, self.channel, hosts, now)
 
     def reconcile(self, connected: Set[PeerName], now: Instant) -> None:
@@ -162,8 +167,9 @@ def gossip(
     source: ContainersChannel, sender: PeerName, target: ContainersChannel, hosts: Set[PeerName], now: Instant
 ) -> None:
     """Send all that the ``sender``'s channel knows about these ``hosts`` to another host's channel."""
-    for payload in source.encode_some("", frozenset(hosts), now):
-        target.merge("", payload, sender, broadcast=False, now=now)
+    dialect = ""
+    for payload in source.encode_some(dialect, frozenset(hosts), now):
+        target.merge(dialect, payload, sender, broadcast=False, now=now)
 
 
 def write_claims(channel: ContainersChannel, before: Sequence[Claim], wanted: Sequence[Claim]) -> None:
@@ -172,10 +178,11 @@ def write_claims(channel: ContainersChannel, before: Sequence[Claim], wanted: Se
         channel.claim(claim)
     for claim in before:
         if claim.key not in {each.key for each in wanted}:
-            channel.release(claim)
+            channel.release(claim)  # deletes the host's own record, unlike a user's ``ClaimHost.release``
 
 
 def _volume(name: str) -> Volume:
-    if name.startswith("./"):  # its key names the service that writes it
+    """The identity of a volume in ``SERVICES``."""
+    if name.startswith("./"):  # a directory's key is WRITER:TARGET, and only wiki writes to a directory
         return Volume(storage=Storage.DIRECTORY, key=f"wiki:{name[1:]}", path=name[2:], shown=name)
     return Volume(storage=Storage.CONTAINER if ":" in name else Storage.NAMED, key=name, shown=name)

@@ -2,6 +2,10 @@
 
 If a user has tried to set a password and made a mistake, the daemon must not start unencrypted. So this
 module also looks for failed attempts, such as a misspelt variable, and refuses the start.
+
+A ``click.UsageError`` exits with status 2, after which systemd does not restart the daemon. After a
+``UserError``, it does. The ``personality`` tells whether the command runs as ``tulle`` or as ``weave``, and
+so whether its variables begin with TULLE or WEAVE.
 """
 
 import os
@@ -57,8 +61,9 @@ def is_new_host(session: Session) -> bool:
 def add_password(ctx: click.Context, flags: dict[str, Any], settings: str, foreground: bool) -> None:
     """In ``flags``, replace ``password_file`` by the password. Refuse to start if a password is lost.
 
-    ``settings``: the path of the settings file that the flags come from, if any. A setting is *lost* if a
-    user wrote it there, but it has no effect.
+    ``flags``: the daemon's options that were given, by name. ``foreground``: ``--foreground`` was given, as
+    by a supervisor. ``settings``: the path of the settings file that the flags come from, or "". A setting is
+    *lost* if a user wrote it there, but it has no effect.
     """
     session: Session = ctx.obj
     variable = variable_of(session.personality)
@@ -71,15 +76,16 @@ def add_password(ctx: click.Context, flags: dict[str, Any], settings: str, foreg
             raise click.UsageError(
                 "give the password once: as a file, or by --password or the environment", ctx
             )
-        origin = f"{settings}: {variable}_FILE: " if settings and f"{variable}_FILE" in os.environ else ""
-        flags["password"] = _read(ctx, file, foreground, origin)
+        is_from_settings = settings and f"{variable}_FILE" in os.environ
+        error_prefix = f"{settings}: {variable}_FILE: " if is_from_settings else ""
+        flags["password"] = _read(ctx, file, foreground, error_prefix)
     elif "password" not in flags:
         for name in (variable, f"{variable}_FILE"):  # click ignores empty variables
             if name in os.environ:
                 raise click.UsageError(f"{name}: the password is empty; set one, or unset the variable", ctx)
     if "password" in flags and is_new_host(session):  # refuse an unexpanded ${NAME} or $(COMMAND)
         without_file = f"{settings}: {variable}" if settings else "the password's option"
-        origin = repr(file) if file else without_file
+        origin = repr(file) if file else without_file  # for the error: where the password came from
         checked(partial(refuse_reference, origin=origin), str(flags["password"]), ctx)
     _report_lost_settings(ctx, session, flags, settings)
     note_mistakes(str(flags.get("password", "")))
@@ -111,8 +117,8 @@ def _report_lost_settings(ctx: click.Context, session: Session, flags: dict[str,
     _pass_on(flags, list(filter(None, references)))
     # This daemon does not use the settings file. If the service has a password there, do not let an
     # unencrypted daemon take the service's place.
-    by_hand = session.personality is TULLE and session.socket == DEFAULT_SOCKET
-    if by_hand and not encrypted and is_set(_content(SETTINGS), PASSWORD):
+    replaces_service = session.personality is TULLE and session.socket == DEFAULT_SOCKET
+    if replaces_service and not encrypted and is_set(_content(SETTINGS), PASSWORD):
         raise UserError(
             f"the password in {SETTINGS} is for the service: start that with `tulle up`, or give the"
             " password with --password-file"
@@ -134,12 +140,12 @@ def _content(path: str | Path) -> bytes:
         return b""
 
 
-def _read(ctx: click.Context, path: str, foreground: bool, origin: str) -> str:
-    """Read the password file. ``origin`` prefixes errors with the setting that gave the path."""
+def _read(ctx: click.Context, path: str, foreground: bool, error_prefix: str) -> str:
+    """Read the password file. ``error_prefix`` has the setting that gave the path, if a setting did."""
     try:
         return read_password(path)
     except UserError as error:
         if foreground and path != "-" and not os.path.exists(path):
             # Its disk may be mounted later, so a supervisor should try again.
-            raise UserError(f"{origin}{error}") from None
-        raise click.UsageError(f"{origin or '--password-file: '}{error}", ctx) from None
+            raise UserError(f"{error_prefix}{error}") from None
+        raise click.UsageError(f"{error_prefix or '--password-file: '}{error}", ctx) from None

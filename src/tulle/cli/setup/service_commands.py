@@ -1,4 +1,9 @@
-"""The commands that start and stop the systemd service: ``up`` and ``down``."""
+"""The commands that start and stop the systemd service: ``up`` and ``down``.
+
+``--socket`` can select a daemon that is not the service. ``up`` refuses that (``check_selected``). ``down``
+then stops that daemon, and leaves the service alone (``manages`` is false). If the command is for the
+service, ``adopt_settings`` gives the session the paths that are configured for it.
+"""
 
 from pathlib import Path
 
@@ -40,7 +45,7 @@ def up(session: Session, as_json: bool) -> None:
             "the service tulle is already running; `tulle status` shows its state", as_json, modified=False
         )
         return
-    service.install(session, peers=(), invitation=None, shared={})
+    service.install(session, peers=(), invitation=None, shared={})  # enables and starts it, as configured
     _print_running(session, as_json)
 
 
@@ -59,9 +64,10 @@ def down(session: Session, as_json: bool) -> None:
     service.need_root("down")
     was_in_use = service.manages(session) and systemctl.is_in_use()
     if service.manages(session):
-        service.uninstall()
+        service.uninstall()  # stops and disables it
     service.adopt_settings(session)  # only now: it fails on invalid settings, which must not prevent the stop
-    before = was_in_use, session.client.is_running(), service.has_bridge(session)  # for "modified" in JSON
+    # The JSON result says "modified" if the service, the daemon or the bridge has changed.
+    before = was_in_use, session.client.is_running(), service.has_bridge(session)
     pid = session.client.pid()
     if pid is not None and not service.is_own_process(pid):
         note(f"the daemon of another installation still runs (process {pid})")
@@ -71,10 +77,11 @@ def down(session: Session, as_json: bool) -> None:
                 inform(f"the daemon is stopped; {connected} containers stay connected")
             else:
                 inform("the daemon is stopped, and its interfaces and rules are removed")
-            service.note_gwbridge()
+            service.note_gwbridge()  # warns if docker_gwbridge still depends on tulle's firewall rules
     if as_json:
         is_in_use = service.manages(session) and systemctl.is_in_use()
-        say_result((is_in_use, session.client.is_running(), service.has_bridge(session)) != before)
+        after = is_in_use, session.client.is_running(), service.has_bridge(session)
+        say_result(after != before)
 
 
 def _print_running(session: Session, as_json: bool) -> None:

@@ -3,6 +3,10 @@
 These containers were connected by ``tulle container attach`` or the API proxy, not by Docker's network
 driver. They keep their stored record (``Attachment``) while they are stopped, and get their previous
 addresses back if possible. The caller holds the container's lock.
+
+``containers`` gives access to all that a container has on this host: its records (``attachments``), its
+``addresses``, its DNS ``names``, and its endpoint (``find``). In a record, ``chosen`` are the addresses and
+``hostname`` is the DNS name that a user chose. Without a ``hostname``, the default ``names`` apply.
 """
 
 import logging
@@ -41,8 +45,9 @@ async def resume(containers: AttachmentReconciler, container: Container, name: s
         await containers.pause(container.id)
         record = containers.attachments.get(container.id, SHARED) or record
     async with containers.rollback_on_error(container.id):
-        reallocating = _reallocate(containers, structs.replace(record, container=container, names=(name,)))
-        record = await while_alive(container.reference, reallocating)
+        restarted = structs.replace(record, container=container, names=(name,))
+        # Allocation can wait for other hosts. ``while_alive`` cancels it if the container exits meanwhile.
+        record = await while_alive(container.reference, _reallocate(containers, restarted))
         await containers.attachments.saved()
         await containers.reconcile(container.id, containers.attachments.of(container.id))
     return record
@@ -65,7 +70,7 @@ async def _reallocate(containers: AttachmentReconciler, record: Attachment) -> A
     record = structs.replace(record, addresses=tuple(dict.fromkeys(found)))
     containers.attachments.put(record)
     containers.register_names(record, SHARED, record.hostname, found)
-    containers.register_aliases(record)
+    containers.register_aliases(record)  # the further DNS names that it had when it exited
     return record
 
 
@@ -76,7 +81,7 @@ def _follow_name(containers: AttachmentReconciler, record: Attachment, name: str
         containers.names.rename(ident, record.names[0], name)
     lacks_default_name = record.hostname is None and not containers.names.records_of(ident)
     if lacks_default_name:  # DNS was turned off when it was attached
-        containers.register_names(renamed, SHARED, None, record.addresses)
+        containers.register_names(renamed, SHARED, hostname=None, addresses=record.addresses)
     containers.attachments.put(renamed)
 
 

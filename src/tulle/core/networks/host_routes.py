@@ -97,14 +97,15 @@ class HostRoutes:
         if self._node.networks is None:
             return
         channel = self._node.networks
-        taken = to_reserve(channel.subnets, channel.hosts.routes(), self._own_routes) - set(self._reusable)
+        tulle_subnets, advertised = channel.subnets, channel.hosts.routes()
+        taken = to_reserve(tulle_subnets, advertised, self._own_routes) - set(self._reusable)
         # ``markers`` skips the subnets that overlap ``own``, where a marker could hide an address in use.
         usual_markers = markers(taken, own=self._own_routes)
         # Docker ignores routes through a router, and so could still choose a skipped subnet. If that is the
         # subnet of a tulle network, it gets a marker anyway, unless it overlaps a directly attached subnet.
-        network_markers = markers(taken & channel.subnets, own=(route.network for route in self._attached))
+        network_markers = markers(taken & tulle_subnets, own=(route.network for route in self._attached))
         try:
-            reserve(bridge_index(self._bridge), usual_markers | network_markers)
+            reserve(bridge_index(self._bridge), usual_markers | network_markers)  # replaces all markers
         except (UserError, KernelRefused) as error:
             effect = "Docker may choose subnets that other hosts use"
             failures.report("reserved subnets", Code.REPAIR_FAILED, effect, error)
@@ -125,23 +126,25 @@ class HostRoutes:
             if route_conflicts.changes_subnet(data):
                 check.request()
 
-        with closing(Notifications(ROUTING, ROUTES, notified, check.request)):
+        missed = check.request  # notifications were lost, so any route may have changed
+        with closing(Notifications(ROUTING, ROUTES, notified, missed)):
             await check.run()
 
     async def _update(self, allocation_range: IPv4Network) -> None:
+        """Read the routes, and renew what depends on them: the warning, the advertisement and the markers."""
         routes = await asyncio.to_thread(route_conflicts.host_routes)
         self.problem = route_conflicts.describe_hidden(
             allocation_range, self._bridge, filterfalse(self.is_explained, routes)
         )
-        own = [route for route in routes if route.device != self._bridge]
-        self._on_read(own)
+        not_over_bridge = [route for route in routes if route.device != self._bridge]
+        self._on_read(not_over_bridge)
         self._attached = [
             route
-            for route in dict.fromkeys(own)
+            for route in dict.fromkeys(not_over_bridge)
             if not route.by_router and route.network.prefixlen in _SUBNET_LENGTHS
         ]
-        found = private_part(route.network for route in own)
-        if found != self._own_routes:
-            self._own_routes = found
-            self._advertiser.routes_changed(found)
+        private_subnets = private_part(route.network for route in not_over_bridge)
+        if private_subnets != self._own_routes:
+            self._own_routes = private_subnets
+            self._advertiser.routes_changed(private_subnets)
         self.reserve()

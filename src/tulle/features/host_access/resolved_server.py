@@ -19,7 +19,7 @@ from tulle.host.netlink.own_interfaces import DEFAULT_RESOLVER
 from tulle.host.reconcile.reconciler import Difference
 from tulle.problems import Code, Problem
 
-_LOOPBACK = IPv4Address(FOR_HOST)
+_LOOPBACK = IPv4Address(FOR_HOST)  # 127.0.53.53; the bridge's address is ``DEFAULT_RESOLVER``
 
 
 class ResolvedServer:
@@ -32,8 +32,8 @@ class ResolvedServer:
         self._settings, self._firewalls = settings, firewalls
         self._has_loopback = has_loopback
         self._evaluated: Obstacles | None = None  # the firewall rules from which ``_wanted`` was chosen
-        self._wanted: IPv4Address | None = DEFAULT_RESOLVER
-        self._blocking_rule = ""
+        self._wanted: IPv4Address | None = DEFAULT_RESOLVER  # None: no address is permitted
+        self._blocking_rule = ""  # the rule to report while ``_wanted`` is None
 
     async def differences(self, _complete: bool) -> list[Difference]:
         """The change for the reconciler to make if systemd-resolved has the wrong address.
@@ -49,17 +49,18 @@ class ResolvedServer:
             return []
         what, change = "tulle's DNS server in systemd-resolved", partial(self._settings.use, self._wanted)
         reason = f"was not {self._wanted}" if self._wanted else "was blocked"
-        return [Difference("link", what, reason, change, expected=True)]
+        # ``expected``: this is normal operation, so it is neither counted nor logged as a repair.
+        return [Difference(kind="link", what=what, wrong=reason, restore=change, expected=True)]
 
     def _choose(self, obstacles: Obstacles) -> tuple[IPv4Address | None, str]:
         """The first permitted address; or None, and the firewall rule that blocks the bridge's address."""
-        rule = obstacles.to_local_server(DEFAULT_RESOLVER, PORT)
-        if not rule:
+        blocking_rule = obstacles.to_local_server(DEFAULT_RESOLVER, PORT)
+        if not blocking_rule:
             return DEFAULT_RESOLVER, ""
         has_alternative = self._has_loopback and not obstacles.to_local_server(_LOOPBACK, PORT)
         if has_alternative and resolved.can_ask_loopback():
             return _LOOPBACK, ""
-        return None, rule
+        return None, blocking_rule
 
     def problems(self) -> list[Problem]:
         if not self._blocking_rule or not self._settings.is_told:

@@ -1,10 +1,11 @@
 """The messages of ``tulle cluster encrypt``, which turns on encryption in an unauthenticated cluster.
 
-The *initiator*, on which the user runs the command, first asks for the hosts' keys, by RPCs.
+The *initiator*, on which the user runs the command, first asks for the hosts' keys (``READY_RPC``).
 It then sends each other host an ``OFFER`` with the state of the encrypted cluster. Each host replies with an
 ``ANSWER``: "", or why it does not accept the offer. ``BEGIN`` then tells the hosts to use that state.
 
-Unlike RPCs (``core.node.rpc``), these three messages change what hosts do.
+Unlike RPCs (``core.node.rpc``), these three messages change what hosts do. In the code's names, "lock" stands
+for ``cluster encrypt``.
 """
 
 import asyncio
@@ -40,6 +41,7 @@ class Ready(msgspec.Struct, frozen=True):
 
 
 KEY_RPC = Subject("host-key", Initiator, bytes)
+"""Asks for only the key. Hosts collect keys in advance, so that a host may be off later (``peer_keys``)."""
 READY_RPC = Subject("lock-ready", Initiator, Ready, timeout=8.0)
 
 
@@ -85,5 +87,5 @@ class LockChannel(OnlyUnicasts):
         message: _Message | None = unpack(
             payload, _FORMAT, _Message, "a message about encrypting the cluster"
         )
-        if message is not None:
+        if message is not None:  # None: a later version's format
             self.messages.put_nowait(Received(src, message.kind, message.number, message.body))

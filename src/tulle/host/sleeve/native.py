@@ -51,7 +51,14 @@ class _PathKeys:
 class Native:
     """A path to a tulle peer, made of a ``PathSender`` and a ``PathReceiver``.
 
-    It implements ``paths.Path`` and ``receiving.UnitHandler``.
+    It implements ``paths.Path`` and ``receiving.UnitHandler``. Calls flow like this:
+
+        sending     the sleeve calls ``message``, ``frame`` and ``flush``, or ``alone`` for one small frame
+        receiving   the sleeve calls ``take``, and the receiver calls back ``frames_received`` and
+                    ``message_received``, which pass the contents to the ``outputs``. ``open`` only decrypts.
+
+    ``format`` has the peer, the keys (None without encryption), and an index for each direction. Each
+    datagram begins with its direction's index, by which the receiving sleeve finds the path.
     """
 
     def __init__(
@@ -67,6 +74,7 @@ class Native:
         self.index = format.receive_index
         self.prefix = INDEX.pack(self.index)
         self._outputs = outputs
+        # ``may_be_slow``: send in small groups of datagrams until the path has proved to be fast.
         self._sender = PathSender(format, outputs.socket, buffers, clock, may_be_slow=True)
         self._clock = clock
         self._renewal: KeyRenewal | None = None
@@ -100,6 +108,7 @@ class Native:
         self._receiver.take(run, self)
 
     def count(self) -> PathCounters:
+        """The receiver's counters, together with the sender's: ``sent``, and how many of them were small."""
         return self._receiver.count(self._sender.sent)._replace(small=self._sender.small)
 
     def close(self) -> None:
@@ -115,6 +124,7 @@ class Native:
                     self._renewal.receive(attachment, self._clock())
             except BadMessage:
                 self._receiver.dropped += 1
+        # A ``Source`` also has the address of this host to which the datagram was sent.
         local = self._source.local if isinstance(self._source, Source) else ""
         source = UdpAddress(*self._source)
         self._outputs.report(ReceivedMessage(self._path, message, source, self._size, local))

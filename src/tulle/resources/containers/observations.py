@@ -1,4 +1,8 @@
-"""What a host sees of one project: the input from which ``claim_plan`` decides its claims."""
+"""What a host sees of one project: the input from which ``claim_plan`` decides its claims.
+
+A second copy is a container that runs although another host owns its data. ``features/claims`` cuts it off,
+so that it loses its DNS names, published ports and connections. "0.16" is that release of tulle.
+"""
 
 from collections.abc import Iterable, Mapping, Sequence, Set
 from enum import Enum, auto
@@ -42,9 +46,12 @@ class LocalContainer(msgspec.Struct, frozen=True, kw_only=True):
     anonymous_sources: frozenset[str] = frozenset()
     """The directories of all anonymous volumes that it mounts, even those that are not among ``mounts``."""
     directory: str = ""
-    """The directory of its project, if the project's name is generic and therefore claimed."""
+    """The directory of its project, if the project has a generic name such as "app"; otherwise "". Unrelated
+    projects may share such a name, so hosts claim it."""
     is_one_off: bool = False
+    """It comes from ``compose run``, or runs a Compose hook."""
     is_replicated: bool = False
+    """A label says that its service has separate data on each host."""
     has_older_data: bool = False
     """One of its named volumes had files before the container was created."""
     has_run: bool = False
@@ -55,7 +62,8 @@ class LocalContainer(msgspec.Struct, frozen=True, kw_only=True):
     is_found: bool = False
     """It started before this daemon, so possibly outside of this cluster."""
     is_tolerated: bool = False
-    """It already ran under 0.16, which saw no data in it, so it may go on beside the owner."""
+    """It already ran under 0.16, which saw no data in it. So it is not cut off, even if another host owns its
+    data."""
     is_removed: bool = False
     """It was removed since the last plan."""
 
@@ -71,7 +79,8 @@ class LocalContainer(msgspec.Struct, frozen=True, kw_only=True):
         """The container as a reader of the anonymous volumes that it shares with other services.
 
         Compose's ``volumes_from`` shares them. An anonymous volume has another name on each host, so it is
-        claimed under the service that writes to it, which only the project's other containers can show.
+        claimed under the service that writes to it. That service's mount is found among the ``siblings``, the
+        project's containers on this host, and is added to the result with the access READS.
         """
         borrowed = [
             msgspec.structs.replace(mount, access=Access.READS)
@@ -96,7 +105,7 @@ class Observations(msgspec.Struct, frozen=True, kw_only=True):
     project: str
     is_ephemeral: bool = False
     members: Set[PeerName]
-    """The hosts that have gossiped entries, reachable or not."""
+    """The hosts that gossip their containers and claims, reachable or not."""
     connected: Set[PeerName] = frozenset()
     """Those hosts with claims on the project that are reachable."""
     has_contact: bool = True
@@ -115,4 +124,4 @@ class Observations(msgspec.Struct, frozen=True, kw_only=True):
     clones: Set[PeerName] = frozenset()
     """The other machines that are known to have the same directories as this host."""
     cut_off_elsewhere: Set[tuple[PeerName, str]] = frozenset()
-    """The hosts and services of other hosts' second copies."""
+    """The host and the service of each second copy on another host."""

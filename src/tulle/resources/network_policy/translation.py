@@ -35,6 +35,7 @@ from tulle.resources.network_policy.ruleset import (
 )
 
 _EVERYWHERE = tuple(AddressRange(net[0], net[-1]) for net in map(ip_network, ("0.0.0.0/0", "::/0")))
+_ALL_IPV4 = _EVERYWHERE[0]
 _PROTOCOLS = ("TCP", "UDP", "SCTP")
 _MAX_PORT = 65535
 
@@ -81,6 +82,10 @@ class Translation:
                 self.policies[f"policy-{_digest(repr(compiled).encode())}"] = compiled
 
     def _rules(self, rule: PolicyRule, direction: Direction) -> Iterator[AllowRule]:
+        """The allow rules for one rule of the policy.
+
+        A rule that lists no peers allows all addresses, and one that lists no ports allows all ports.
+        """
         listed = rule.sources if direction == "Ingress" else rule.destinations
         peers = tuple(part for peer in listed for part in self._peer(peer)) if listed else _EVERYWHERE
         ports = tuple(port for written_port in rule.ports if (port := self._port(written_port)))
@@ -103,22 +108,24 @@ class Translation:
 
         Otherwise "everything but the private ranges" would open the kubelet at 169.254.53.53.
         """
+        # The pod network addresses that are in the blocks although their node's ``InternalIP`` is not.
         excluded = self._nodes.denied_destinations(blocks)
         excludes_own_node = not self._nodes.has_own_node_in(blocks)
         # 0.0.0.0/0 also allows the Nodes that have no address yet.
-        if _EVERYWHERE[0] in blocks or not (excluded or excludes_own_node):
+        if _ALL_IPV4 in blocks or not (excluded or excludes_own_node):
             yield rule
             return
-        nodes = self._define(excluded) if excluded else ""
-        yield AllowRule(blocks, rule.ports, excludes_own_node, nodes)
+        set_name = self._define(excluded) if excluded else ""
+        yield AllowRule(blocks, rule.ports, excludes_own_node=excludes_own_node, excluded_nodes=set_name)
         # ``excludes_own_node`` excludes all addresses of this node, but only tulle's should be excluded. So a
         # second rule allows the blocks again, without the subnets that tulle's addresses come from.
         if excludes_own_node and (rest := _subtract(blocks, self._nodes.reserved)):
-            yield AllowRule(rest, rule.ports, excluded_nodes=nodes)
+            yield AllowRule(rest, rule.ports, excluded_nodes=set_name)
         if pods := tuple(peer for peer in rule.peers if isinstance(peer, str)):  # selectors are not narrowed
             yield AllowRule(pods, rule.ports)
 
     def _peer(self, peer: PolicyPeer) -> Sequence[AddressRange | str]:
+        """The ranges of an ``ipBlock``, or the name of a selector's set of pods. Empty if not understood."""
         if peer.ip_block is not None:
             try:
                 return _ranges(peer.ip_block)
@@ -138,7 +145,8 @@ class Translation:
         protocol = port.protocol.lower()
         if isinstance(port.port, str):
             return NamedPort(protocol, self._define(PortName(port.port, port.protocol)))
-        return PortRange(protocol, port.port, port.end_port or port.port or _MAX_PORT)
+        last = port.end_port or port.port or _MAX_PORT  # 0: not given. Without a port, all are allowed.
+        return PortRange(protocol, first=port.port, last=last)
 
     def _define(self, definition: SetDefinition) -> str:
         """Add a set to ``sets``, and return its name. Equal sets get one name, so policies share them."""

@@ -128,10 +128,15 @@ def host_binding_of(process: Path) -> str:
 def tls_of(process: Path, *, usable_here: bool = False) -> dict[str, Any]:
     """The engine's TLS options that are in effect, named like the API proxy's. Raises UserError.
 
-    ``usable_here``: add the default files, and give all files paths that are valid for this process.
+    ``usable_here``: add the default files, and give all files paths at which the caller can read them.
 
     Since Docker 20.10, ``--tls`` verifies clients unless ``--tlsverify=false`` is given, and ``--tlsverify``
-    turns TLS on with any value (``loadDaemonCliConfig`` in moby's cmd/dockerd/daemon.go).
+    turns TLS on with any value (``loadDaemonCliConfig`` in moby's cmd/dockerd/daemon.go):
+
+        dockerd's flags      options in the result
+        --tls                tls, tlsverify
+        --tlsverify          tlsverify
+        --tlsverify=false    tls, because the proxy needs that for TLS without verification
     """
     try:
         arguments, config, environment = command_line(process), _config_of(process), _environment_of(process)
@@ -140,7 +145,6 @@ def tls_of(process: Path, *, usable_here: bool = False) -> dict[str, Any]:
     switches = _tls_switches(arguments, config, environment)
     verifies = switches.get("tlsverify", switches.get("tls", False))
     has_tls = verifies or "tlsverify" in switches
-    # With only ``--tlsverify=false``, TLS is on without verification, for which the proxy needs ``tls``.
     options = {"tls": switches.get("tls") or (has_tls and not verifies), "tlsverify": verifies}
     directory = (
         environment.get("DOCKER_CERT_PATH")
@@ -179,13 +183,13 @@ def _config_of(process: Path) -> dict[str, Any]:
     except FileNotFoundError:
         if not name:
             return {}
-    if file.is_fifo():
+    if file.is_fifo():  # reading it could block
         raise ValueError(f"{name} is a pipe")
     return dict(json.loads(file.read_text("utf-8-sig").strip() or "{}"))
 
 
 def _seen_by(process: Path, name: str) -> Path:
-    """A path at which this process can read the file that ``process`` calls ``name``.
+    """A path at which the caller can read the file that ``process`` calls ``name``.
 
     ``process`` may have other mounts. Unless ``name`` is the same file here, the path goes through /proc.
     """

@@ -19,9 +19,10 @@ from tulle.runtimes.docker.client import Inspected
 def rewrite_own_names(
     found: Inspected, addresses: Sequence[IPv4Interface], registered: str | None = None
 ) -> None:
-    """Give the names of a container its tulle addresses: the one ``registered`` in DNS, and its host name.
+    """Make a container's own names resolve to these ``addresses`` in its hosts file. Raises OSError.
 
-    The full and the short host name stay, as Docker writes both. Raises OSError.
+    Its own names are the name that is ``registered`` in tulle's DNS, and its host name. The new entries have
+    the host name in its full form and as its first label (``short``), because Docker writes both.
     """
     host, domain = found.config.hostname, found.config.domainname
     full = f"{host}.{domain}" if host and domain else None
@@ -41,8 +42,9 @@ def write_attached_hosts(found: Inspected, record: Attachment) -> None:
         return
     try:
         if record.rewrite_hosts:
-            rewrite_own_names(found, record.addresses, record.hostname or next(iter(record.names), None))
-        for name in dict(record.extra_hosts):
+            default_name = record.names[0] if record.names else None  # applies unless a user chose a name
+            rewrite_own_names(found, record.addresses, registered=record.hostname or default_name)
+        for name in dict.fromkeys(host for host, _ in record.extra_hosts):  # a name may have many addresses
             addresses = [IPv4Interface(address) for host, address in record.extra_hosts if host == name]
             rewrite_hosts(Path(found.hosts_path), [name], addresses)
     except OSError as error:

@@ -6,12 +6,16 @@ list, tulle adds no accept rule for that traffic (``AcceptedTraffic``), and repo
 lacks.
 
 The lists are found by evaluating sample packets. A ``Packet`` has only some fields, so ``rule.matches`` is
-True, False, or None if the result depends on a missing field. Functions block, and raise OSError.
+True, False, or None if the result depends on a missing field. Its addresses and ports are ranges of numbers
+(``single`` makes a range of one). ``UNLISTED`` has a sample address that no allowlist has, by IP version. The
+uplink is the interface of the route to the internet; ``ANY_UPLINK`` if there is no such route.
+
+Functions block, and raise OSError.
 """
 
 from collections.abc import Collection, Iterator, Sequence
 from functools import cached_property
-from ipaddress import IPv4Network, IPv6Network, ip_address, ip_network
+from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network, ip_address, ip_network
 from typing import NamedTuple
 
 from tulle.host.firewall.bridge_kinds import local_bridges
@@ -58,7 +62,7 @@ class _Deny(NamedTuple):
 
     table: ForeignTable
     base: BaseChain
-    place: Place
+    place: Place  # the chain and position of the deny itself, which the base chain may reach through jumps
     version: int
 
     def __str__(self) -> str:
@@ -113,8 +117,8 @@ class Allowlists:
         self, tables: Sequence[ForeignTable], config: FirewallConfig, networks: Collection[IPv4Network]
     ) -> None:
         self._tables, self._config, self._networks = tables, config, networks
-        self._uplink = route_to(INTERNET_ADDRESS)[0]
-        self._uplinks = {4: self._uplink, 6: route_to(ip_address(UNLISTED[6]))[0]}
+        self._uplink = _interface_to(INTERNET_ADDRESS)  # for IPv4
+        self._uplinks = {4: self._uplink, 6: _interface_to(ip_address(UNLISTED[6]))}
         if self._uplinks[6] == ANY_UPLINK:  # no IPv6 route yet
             self._uplinks[6] = self._uplink
         self.mesh_port = next(self._lists_of_sources(), "")
@@ -139,7 +143,7 @@ class Allowlists:
         """
         try:
             address = ip_address(source)
-            link = route_to(address)[0]
+            link = _interface_to(address)
         except ValueError:
             address, link = ip_address(UNLISTED[4]), self._uplink
         client: Packet = {Field.SOURCE: single(int(address)), Field.INCOMING: link}
@@ -230,8 +234,8 @@ class Allowlists:
             if rule.matches(outwards) is not False
             and not any(self._excludes_egress(condition, version) for condition in rule.conditions)
         ]
-        selective = [rule for rule in rules if _has_target(rule)]
-        accepts_all_egress = any(_has_direction(rule) and not _has_target(rule) for rule in rules)
+        selective = [rule for rule in rules if _limits_destination(rule)]
+        accepts_all_egress = any(_has_direction(rule) and not _limits_destination(rule) for rule in rules)
         all_are_entries = (
             version == 4
             and selective
@@ -258,7 +262,7 @@ class Allowlists:
         if not subnets:
             return True
         middles = (subnet[subnet.num_addresses // 2] for subnet in subnets)  # one sample address of each
-        links = (route_to(address)[0] for address in middles)
+        links = map(_interface_to, middles)
         return any(link in (self._uplinks[version], ANY_UPLINK) for link in links)
 
     def _excludes_egress(self, condition: Condition, version: int) -> bool:
@@ -268,14 +272,16 @@ class Allowlists:
         addresses of the other IP version.
         """
         if condition.field is Field.INCOMING:
-            names = (name for name in self._local if isinstance(name, str))
-            from_bridges = (condition.matches({Field.INCOMING: name}) is not False for name in names)
-            return bool(condition.matches({Field.INCOMING: self._uplink})) or not any(from_bridges)
+            bridges = [name for name in self._local if isinstance(name, str)]
+            if condition.matches({Field.INCOMING: self._uplink}):  # it selects packets from other machines
+                return True
+            return all(condition.matches({Field.INCOMING: bridge}) is False for bridge in bridges)
         if condition.field not in (Field.SOURCE, Field.DESTINATION):
             return False
         of_any_version = _subnets(condition)
-        if not of_any_version:
+        if not of_any_version:  # its addresses are not known
             return False
+        # If all are of the other IP version, this list is empty, and both tests below exclude the rule.
         subnets = [subnet for subnet in of_any_version if subnet.version == version]
         local = [subnet for subnet in self._local if not isinstance(subnet, str)]
         if condition.field is Field.SOURCE:  # excluded if no source can be a container or VM of this host
@@ -297,19 +303,7 @@ class Allowlists:
             # In a table for both IP versions, a list for IPv6 also removes tulle's accept rule for IPv4. So
             # such a table is checked for IPv4.
             version = 6 if deny.table.family == "ip6" else 4
-            packets: list[Packet] = [{Field.INCOMING: bridge}]
-            if version == 4:
-                packets = [
-                    {Field.INCOMING: bridge, Field.SOURCE: single(int(own[-1]))} for own in self._networks
-                ]
-            rules = self._egress_rules(deny._replace(version=version))
-            outwards = self._outwards(version, UNLISTED[version])
-            has_no_entry = all(rule.matches(packet) is False for rule in rules for packet in packets)
-            # A deny that was found for the other IP version may not drop this version's packets.
-            if has_no_entry and (
-                version == deny.version
-                or all(deny.table.drops(deny.base, {**outwards, **packet}) for packet in packets)
-            ):
+            if self._blocks_containers(deny, version):
                 family = "ip6" if version == 6 else "ip"
                 command = deny.insertion(
                     f"-i {bridge} -d DESTINATION -j ACCEPT",
@@ -321,12 +315,33 @@ class Allowlists:
                 problems.append(Problem(Code.EGRESS_NOT_ALLOWED, facts, f"to allow some, run `{command}`"))
         return problems
 
+    def _blocks_containers(self, deny: _Deny, version: int) -> bool:
+        """Whether an egress allowlist leaves tulle's containers no destination of this IP version."""
+        from_bridge: Packet = {Field.INCOMING: self._config.bridge}
+        packets = [from_bridge]
+        if version == 4:  # one sample from each container network, with its last address as the source
+            packets = [{**from_bridge, Field.SOURCE: single(int(network[-1]))} for network in self._networks]
+        entries = self._egress_rules(deny._replace(version=version))
+        if any(entry.matches(packet) is not False for entry in entries for packet in packets):
+            return False
+        if version == deny.version:
+            return True
+        # A deny that was found for the other IP version may not drop this version's packets.
+        outwards = self._outwards(version, UNLISTED[version])
+        return all(deny.table.drops(deny.base, {**outwards, **packet}) for packet in packets)
+
     def _denies(self, hook: str, packet: Packet) -> Iterator[_Deny]:
         """The default denies that this packet reaches without tulle's rules."""
         for table in self._tables:
             for base in table.base_chains if table.family in FAMILIES_OF[packet[Field.FAMILY]] else ():
                 if base.hook == hook and (place := _default_deny_of(table, base, packet)) is not None:
                     yield _Deny(table, base, place, 6 if packet[Field.FAMILY] == "ipv6" else 4)
+
+
+def _interface_to(address: IPv4Address | IPv6Address) -> str:
+    """The interface of the route to an address; ``ANY_UPLINK`` if there is none."""
+    interface, _source = route_to(address)
+    return interface
 
 
 def _address(text: str) -> Value:
@@ -342,8 +357,8 @@ def _is_ipv6_twin(table: ForeignTable, of: ForeignTable) -> bool:
     return (type(table), table.family, table.name) == (type(of), "ip6", of.name)
 
 
-def _has_target(rule: ForeignRule) -> bool:
-    """Whether a rule limits what containers may reach."""
+def _limits_destination(rule: ForeignRule) -> bool:
+    """Whether a rule has a condition on the destination address or port."""
     return any(condition.field in (Field.DESTINATION, Field.PORT) for condition in rule.conditions)
 
 
@@ -354,6 +369,7 @@ def _has_direction(rule: ForeignRule) -> bool:
 
 
 def _lists_port(rule: ForeignRule, port: int) -> bool:
+    """Whether a rule mentions this port, alone or in a short range."""
     spans = (
         span for condition in rule.conditions if condition.field is Field.PORT for span in condition.values
     )

@@ -1,5 +1,9 @@
 """Parses the lines of ``iptables -S`` into ``ForeignRule`` values, the form in which tulle evaluates other
 firewalls, and formats tulle's own rules as such lines.
+
+For example, ``-i eth+ ! -s 10.0.0.0/8 -j DROP`` has two conditions. The first has the value "eth*", because a
+``Condition`` writes the wildcard "+" as "*". The second is negated, and has the subnet as a ``range`` of
+numbers.
 """
 
 import shlex
@@ -25,7 +29,7 @@ from tulle.host.firewall.marks import AWAITS_ROUTING, MASK
 
 _VERDICTS = {**XT_TARGETS, "ACCEPT": Verdict.ACCEPT, "RETURN": Verdict.RETURN}
 _JUMPS = {"-j": Verdict.JUMP, "-g": Verdict.GOTO}
-_NAMED = {"-i": Field.INCOMING, "-o": Field.OUTGOING, "-p": Field.PROTOCOL}
+_NAMED = {"-i": Field.INCOMING, "-o": Field.OUTGOING, "-p": Field.PROTOCOL}  # these take a name
 _ADDRESSES = {"-s": Field.SOURCE, "-d": Field.DESTINATION}
 _OPTIONS = {field: option for option, field in (_NAMED | _ADDRESSES).items()}
 _KNOWN_MATCHES = "tcp", "udp", "multiport", "mark", "comment", "conntrack", "state", "set"
@@ -35,7 +39,10 @@ _SET_MARK = f"MARK --set-xmark {AWAITS_ROUTING:#x}/{MASK:#x}"
 
 
 def parse(text: str, chains: Collection[str]) -> ForeignRule:
-    """The rule in the text after "-A CHAIN". ``chains``: the chains of its table."""
+    """The rule in the text after "-A CHAIN". ``chains``: the chains of its table.
+
+    iptables deletes a rule by its text, so the text becomes the rule's ``handle``.
+    """
     words, comment = _split(text), ""
     if "--comment" in words[:-1]:
         index = words.index("--comment")
@@ -63,7 +70,7 @@ def _conditions(words: Sequence[str]) -> Iterator[Condition]:
     counts_connections = "--set" in words or "--hitcount" in words
     is_limit = False  # the current word belongs to a match that limits a rate
     for index, option in enumerate(words):
-        arguments = words[index + 1 : index + 3]
+        arguments = words[index + 1 : index + 3]  # at most two are needed; they may belong to the next option
         match_name = arguments[0] if option == "-m" and arguments else None  # as "tcp" in `-m tcp`
         if match_name is not None:
             is_limit = match_name in RATE_MATCHES or (match_name == "recent" and counts_connections)
@@ -77,7 +84,7 @@ def _conditions(words: Sequence[str]) -> Iterator[Condition]:
             continue
         if option in _RPFILTER_OPTIONS:  # they are read with `-m rpfilter`
             continue
-        if match_name == "rpfilter" and "--loose" not in words:
+        if match_name == "rpfilter" and "--loose" not in words:  # a loose check becomes UNKNOWN below
             yield reverse_path(is_valid="--invert" not in words, uses_mark="--validmark" in words)
             continue
         try:
@@ -104,7 +111,9 @@ def _condition(option: str, arguments: Sequence[str], negated: bool) -> Conditio
     if option == "--mark":
         value, _, mask = argument.partition("/")
         return Condition(Field.MARK, (Mark(int(value, 0), int(mask or _WHOLE_MARK, 0)),), negated)
-    return NOT_IN_IPSET if option == "--match-set" and negated else UNKNOWN
+    if option == "--match-set" and negated:
+        return NOT_IN_IPSET  # it cannot be evaluated either, but ``port_rules`` recognizes it
+    return UNKNOWN
 
 
 def format_rule(rule: ForeignRule) -> str:

@@ -16,7 +16,7 @@ from tulle.host.firewall.foreign.chain_policy import ChainPlan
 from tulle.host.firewall.foreign.foreign_rules import BaseChain, ForeignRule, ForeignTable, Place
 
 SYSTEM_PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
-_TABLES_IN_USE = Path("/proc/thread-self/net")
+_PROC_NET = Path("/proc/thread-self/net")
 _PROGRAMS = {"ip": "iptables-legacy", "ip6": "ip6tables-legacy"}
 _TIMEOUT = 10
 """Seconds for which a change waits for other processes that change the tables."""
@@ -81,18 +81,22 @@ def parse(family: str, table: str, listed: str) -> LegacyTable:
     The result is cached, because some hosts have thousands of rules, which rarely change.
     """
     lines = [line.split(" ", 2) for line in listed.splitlines() if line.startswith(("-P ", "-N ", "-A "))]
+    # "-P INPUT DROP" is a base chain with its policy, "-N NAME" another chain, and "-A CHAIN TEXT" a rule.
     chains: dict[str, list[ForeignRule]] = {line[1]: [] for line in lines}
     base_chains = []
     for command, chain, *rest in lines:
         if command == "-P":
-            base_chains.append(BaseChain(chain, chain.lower(), rest == ["DROP"]))
+            base_chains.append(BaseChain(chain, hook=chain.lower(), has_drop_policy=rest == ["DROP"]))
         elif command == "-A":
             chains[chain].append(iptables_syntax.parse("".join(rest), chains))
     return LegacyTable(family, table, base_chains, chains)
 
 
 def apply(plan: ChainPlan) -> None:
-    """Replace tulle's rules in a chain, in one transaction."""
+    """Replace tulle's rules in a chain, in one transaction.
+
+    It deletes those among the ``actual`` rules, and inserts each wanted one at its position in ``rules``.
+    """
     lines = [f"-D {plan.chain} {rule.handle}" for rule in plan.actual if rule.is_ours]
     lines += [
         f"-I {plan.chain} {number} {iptables_syntax.format_rule(rule)}"
@@ -126,7 +130,7 @@ def _is_usable(family: str, table: str) -> bool:
 def _existing(family: str) -> set[str]:
     """The names of the existing tables. They come from /proc, because running iptables would create one."""
     try:
-        return set((_TABLES_IN_USE / f"{family}_tables_names").read_text().split())
+        return set((_PROC_NET / f"{family}_tables_names").read_text().split())
     except OSError:
         return set()
 

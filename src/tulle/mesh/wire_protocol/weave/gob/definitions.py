@@ -4,6 +4,7 @@ A stream gives each struct, slice and map type a number, and defines the type be
 definition is itself a gob value of the type ``WIRE``, which both ends know without a definition.
 
 Here, a ``kind`` is one of our types (``schema``), and a ``Sent`` is a type as the sender has defined it.
+``plain`` removes the ``Optional`` from a kind, which gives a ``Plain``. gob calls a type's number its id.
 """
 
 from collections.abc import Mapping
@@ -152,7 +153,10 @@ def understand(described: Mapping[str, Any]) -> Sent:
 
 
 def known_to_both() -> tuple[int, dict[int, Sent]]:
-    """The type number of ``WIRE``, and the definitions of it and its parts, which no stream contains."""
+    """The type number of ``WIRE``, and the definitions of it and its parts, which no stream contains.
+
+    These numbers serve only to build the reader of definitions. They are unrelated to a stream's numbers.
+    """
     numbers = numbering((WIRE,))
     empty_definition: dict[str, Any] = dict.fromkeys(name for name, _ in WIRE.fields)
     sent: dict[int, Sent] = {}
