@@ -57,23 +57,23 @@ def survey(shell: Shell) -> Survey:
     """Inspect a host. Raises Failed."""
     # "survey" is a function of on_host.sh. It prints lines "KEY VALUE", and then the report.
     text, _, report = shell.run("survey").partition("report\n")
-    lines = dict(line.partition(" ")[::2] for line in text.splitlines())
+    facts = {key: value for key, _, value in (line.partition(" ") for line in text.splitlines())}
     return Survey(
-        machine=lines["machine"],
-        libc=lines["libc"],
-        has_systemd=bool(lines["systemd"]),
-        program=lines["program"],
-        version=lines["version"],
-        has_state=bool(lines["state"]),
-        has_daemon=bool(lines["daemon"]),
-        caller=lines["caller"],
+        machine=facts["machine"],
+        libc=facts["libc"],
+        has_systemd=bool(facts["systemd"]),
+        program=facts["program"],
+        version=facts["version"],
+        has_state=bool(facts["state"]),
+        has_daemon=bool(facts["daemon"]),
+        caller=facts["caller"],
         report=json.loads(report) if report.startswith("{") else None,
-        can_unpack=bool(lines["unpacker"]),
-        format="rpm" if lines["rpm"] else "deb",
-        is_failing=lines["service"] in ("failed", "activating"),
-        has_settings=bool(lines["settings"]),
-        is_enabled=lines["boot"] == "enabled",
-        has_weave_net=bool(lines["weave-net"]),
+        can_unpack=bool(facts["unpacker"]),
+        format="rpm" if facts["rpm"] else "deb",
+        is_failing=facts["service"] in ("failed", "activating"),
+        has_settings=bool(facts["settings"]),
+        is_enabled=facts["boot"] == "enabled",
+        has_weave_net=bool(facts["weave-net"]),
     )
 
 

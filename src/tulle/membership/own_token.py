@@ -16,7 +16,11 @@ from tulle.membership.statement_store import StatementStore
 
 
 class OwnToken:
-    """This host's ``token``, and what the statements and the saved ``records`` show about its use."""
+    """This host's ``token``, and what the statements and the saved ``records`` show about its use.
+
+    ``token.key`` is the host key of its creator. ``token.proof.public`` identifies the token itself. A
+    statement's ``slot`` is the key that it is about: the admitted host's, or the removed host's.
+    """
 
     def __init__(
         self, token: Invitation, store: StatementStore, records: Collection[tuple[str, str, bytes]]
@@ -33,13 +37,14 @@ class OwnToken:
     def is_creator_forgotten(self) -> bool:
         """Whether the token's creator was removed, and its removal is the only statement left about it."""
         creator, store = self._token.key, self._store
-        return creator not in store.sets.known and any(
-            removal.slot == creator for removal in store.of(REMOVAL)
-        )
+        is_admitted = creator in store.sets.known  # a chain of admissions reaches it from this host
+        return not is_admitted and any(removal.slot == creator for removal in store.of(REMOVAL))
 
     @property
     def has_met_creator(self) -> bool:
-        """Whether gossip has brought the creator's description, or its removal if it is forgotten."""
+        """Whether gossip has brought what the creator has published about itself (its description), or its
+        removal if it is forgotten.
+        """
         return self._token.key in self._store.view.descriptions or self.is_creator_forgotten
 
     def record_use(self) -> None:
@@ -48,11 +53,11 @@ class OwnToken:
         """
         if not self._is_recorded and self._has_admission:
             self._is_recorded = True
-            self._store.events.append(self._record)
+            self._store.events.append(self._record)  # a ``Save``, which the node writes to disk
 
     @property
     def _has_admission(self) -> bool:
-        """Whether a statement admits this host with this token. An admission's slot is the admitted key."""
+        """Whether a statement admits this host with this token."""
         return any(
             statement.slot == self._store.own.public and admission.invitation == self._token.proof.public
             for statement, admission in contents(self._store.statements, ADMISSION, Admission)

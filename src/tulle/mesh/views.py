@@ -34,13 +34,13 @@ class LinkView(msgspec.Struct, frozen=True):
     outbound: bool
     peer: PeerName | None
     nickname: str
-    conn_uid: int
-    transports: tuple[str, ...]
+    conn_uid: int  # an id of the connection that both ends know
+    transports: tuple[str, ...]  # those that both ends offer
     encrypted: bool
-    both_trusted: bool
+    both_trusted: bool  # both ends trust each other's subnet, so frames need no encryption
     opened: float
     last_heard: float
-    cluster_options: str = ""
+    cluster_options: str = ""  # the peer's options that a joining host needs too, as JSON
     translated: bool = False
     """Whether there is NAT between the two hosts."""
 

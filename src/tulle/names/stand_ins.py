@@ -4,6 +4,8 @@ A container that is not ready has the *marked* name ``_unhealthy.web`` (see ``ca
 for the *plain* name ``web``. So while no ready container is called ``web``, the container's host also
 registers the plain name for it: a *stand-in*. tulle peers recognize a stand-in by the container's marked
 record beside it.
+
+A ``Key`` identifies one DNS record, by its name, host, container and address.
 """
 
 from tulle.names.catalog import when_not_ready, when_ready
@@ -29,7 +31,10 @@ def stands_in(key: Key, directory: Directory) -> bool:
 
 
 class StandIns:
-    """Finds the plain names that this host has to add or to remove."""
+    """Finds the plain names that this host has to add or to remove.
+
+    ``state.not_ready`` has the marked records of this host, and ``state.directory`` the records of all hosts.
+    """
 
     def __init__(self, state: RecordTable) -> None:
         self._state = state
@@ -46,11 +51,11 @@ class StandIns:
         missing, unneeded = [], []
         for key in self._state.not_ready:
             stand_in = plain(key)
-            named = directory.named(wire_form(stand_in.hostname))
-            has_ready_container = any(not stands_in(other, directory) for other in named)
-            if has_ready_container and stand_in in named:
+            with_plain_name = directory.named(wire_form(stand_in.hostname))
+            has_ready_container = any(not stands_in(other, directory) for other in with_plain_name)
+            if has_ready_container and stand_in in with_plain_name:
                 unneeded.append(stand_in)
-            elif not has_ready_container and stand_in not in named:
+            elif not has_ready_container and stand_in not in with_plain_name:
                 missing.append(stand_in)
         return missing, unneeded
 

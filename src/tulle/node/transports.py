@@ -4,7 +4,8 @@ The transports are kernel VXLAN, VXLAN inside WireGuard, and the sleeve, in orde
 every transport probes its own path, and reports ``Established``, ``Silent`` (a reply is overdue) or ``Lost``.
 
 The link's ``TransportChoice`` then decides which working transport is used, and ``collect`` returns each
-change with its reason. A link is established while any transport is chosen.
+change with its reason. A link is established while any transport is chosen. A transport that has failed is on
+*trial* when it recovers: it must work for some time before it is preferred again.
 """
 
 import math
@@ -102,7 +103,7 @@ class Transports:
     """Passes link events to all transports, and keeps a ``TransportChoice`` for each link in ``choices``.
 
     ``transports``: the best first. ``turned_off``: for each transport that this host does not offer, the
-    reason as text.
+    reason as text. ``choice.offered`` has the names of the transports that both ends of a link offer.
     """
 
     def __init__(self, transports: Sequence[Transport], turned_off: Mapping[str, str] | None = None) -> None:
@@ -118,7 +119,12 @@ class Transports:
     def link_up(
         self, event: LinkUp, short_id: ShortId | None, now: Instant, extra_timeout: float = 0.0
     ) -> None:
-        """A link is up: every transport that both ends offer starts probing its path."""
+        """A link is up: every transport that both ends offer starts probing its path.
+
+        ``extra_timeout``: how many seconds longer an overloaded host waits for the first probe results.
+        """
+        # Hosts that trust each other's subnet send cleartext frames, even if their link has a key.
+        must_encrypt = event.session_key is not None and not event.both_trusted
         neighbour = Neighbour(
             link=event.link,
             peer=event.peer,
@@ -128,7 +134,7 @@ class Transports:
             conn_uid=event.conn_uid,
             native=event.native,
             translated=event.translated,
-            secret=event.session_key is not None and not event.both_trusted,
+            secret=must_encrypt,
             session_key=event.session_key,
             outbound=event.outbound,
             remote_port=event.remote_port,
@@ -162,13 +168,18 @@ class Transports:
         return True
 
     def control(self, link: LinkId, index: int, tag: int, payload: bytes, now: Instant) -> None:
-        """Handle a message from the other end. ``index`` is the transport's place in ``choice.offered``."""
+        """Pass a control message from the other end to the transport at ``index`` in ``choice.offered``.
+
+        Only that transport interprets ``tag`` and ``payload``.
+        """
         choice = self.choices.get(link)
         if choice is not None and index < len(choice.offered) and choice.offered[index] in self._transports:
             self._transports[choice.offered[index]].control(link, tag, payload, now)
 
     def set_activity(self, in_use: frozenset[PeerName], monitored: frozenset[PeerName], now: Instant) -> None:
-        """Set the peers whose paths are probed every second."""
+        """Set the peers whose paths are probed every second: those whose paths are ``in_use``, and the
+        ``monitored`` peers, whose failure this host must detect.
+        """
         if (activity := Activity(in_use, monitored)) != self._activity:
             self._activity = activity
             for transport in self._transports.values():
@@ -282,13 +293,13 @@ class Transports:
         if now < self._next_mtu_check:
             return []
         self._next_mtu_check = now + MTU_CHECK_INTERVAL
-        return [
-            (transport.name, PathMtuIncreased(link))
-            for link, choice in self.choices.items()
-            for transport in self._transports_named(choice.offered)
-            if (needed := transport.needed_path_mtu(link)) is not None
-            and self._path_mtu(link, choice) >= needed
-        ]
+        increased = []
+        for link, choice in self.choices.items():
+            for transport in self._transports_named(choice.offered):
+                needed = transport.needed_path_mtu(link)  # None unless only the MTU keeps it from working
+                if needed is not None and self._path_mtu(link, choice) >= needed:
+                    increased.append((transport.name, PathMtuIncreased(link)))
+        return increased
 
     def _path_mtu(self, link: LinkId, choice: TransportChoice) -> int:
         """The path MTU measured by the transports of a link; 0 if none has."""
@@ -303,6 +314,7 @@ class Transports:
                 transport.check_now(link, now)
 
     def _choose(self, link: LinkId, reason: str, now: Instant) -> None:
+        """Switch a link to its best transport. ``reason`` is reported only if that is a change."""
         choice = self.choices[link]
         best, before = choice.best(now.mono), choice.chosen
         if best != before:

@@ -146,7 +146,8 @@ class SettingsChannel:
         self._removed: dict[bytes, None] = {}  # the tombstones
         self._unsaved: dict[bytes, Save] = {}  # applied changes that ``collect`` has not returned yet
         self.waits_for_disk = False
-        """Set by the caller that writes ``staged_records``. Otherwise changes take effect immediately."""
+        """Whether this host's changes are staged; ``node.write_ahead`` sets it. Otherwise they apply
+        immediately."""
         self.staged: list[StagedChanges] = []
         """Oldest first, and at most two: one that is being written, and one that gathers later changes."""
         for kind, key, value in restored:
@@ -223,9 +224,12 @@ class SettingsChannel:
             for ident, body in message.entries
             if len(ident) == ID_SIZE and _is_plausible(ident, body)
         ]
-        fresh = {ident for ident, body in valid if self._store(ident, body)}
-        received = {ident for ident, _ in valid if self._has(ident)}
-        return Merged(frozenset(received), frozenset(fresh))
+        fresh = set()
+        for ident, body in valid:
+            if self._store(ident, body):
+                fresh.add(ident)
+        received = {ident for ident, _ in valid if self._has(ident)}  # without those over a limit
+        return Merged(received=frozenset(received), fresh=frozenset(fresh))
 
     def receive(self, dialect: str, payload: bytes, src: PeerName, now: Instant) -> None:
         """Ignored: this channel has no messages to single peers."""
@@ -258,6 +262,7 @@ class SettingsChannel:
         return current
 
     def _has(self, ident: bytes) -> bool:
+        """Whether this id has an entry or a tombstone."""
         return ident in self._bodies or ident in self._removed
 
     def _store(self, ident: bytes, body: bytes) -> bool:
@@ -288,7 +293,10 @@ class SettingsChannel:
 
 
 def _is_plausible(ident: bytes, body: bytes) -> bool:
-    """Whether an entry may be stored: a valid setting, a setting of a later tulle version, or a removal."""
+    """Whether an entry may be stored: a valid setting, a setting of a later tulle version, or a removal.
+
+    A VPN client's id must be its digest. Otherwise an attacker could replay a removed client under a new id.
+    """
     if len(body) > _MAX_SETTING_SIZE:
         return False
     try:
@@ -304,8 +312,8 @@ def _decode(body: bytes) -> Setting | None:
     if not body:
         return None
     try:
-        kind, *_ = msgspec.msgpack.decode(body, type=list[object])
-        if kind not in ("port", "extended-port", "gateway", "client", "drain"):
+        tag, *_ = msgspec.msgpack.decode(body, type=list[object])
+        if tag not in ("port", "extended-port", "gateway", "client", "drain"):
             return None
         setting: Setting = msgspec.msgpack.decode(body, type=Setting)
         check(setting)

@@ -23,7 +23,11 @@ from tulle.resources.port_forms import Port
 
 
 class InQueue(NamedTuple):
-    """Containers in the queue for a port. ``project`` is a DNS label; "" without one, and for a setting."""
+    """An entry of a port's queue: a setting, or the containers of a request that agree in these fields.
+
+    ``project`` is their Compose project as a DNS label; "" without one, and for a setting. ``is_ready``: they
+    are ready, and their host has not failed.
+    """
 
     place: int
     name: str
@@ -49,7 +53,8 @@ def queued(
 ) -> PortRequest:
     """Give the request ``wanted``, from a container of ``project``, its place in the queue for its port.
 
-    The request shares the place of its replicas. Without replicas, it comes after all overlapping rivals.
+    The request shares the place of the replicas that ask for the same port. Without such replicas, it comes
+    after all overlapping rivals. A replica's request for a port that only overlaps has no effect.
     """
     port, replica_places, rival_places = wanted.port, [], []
     for request, entries in _requests(port, catalog, settings):
@@ -62,25 +67,29 @@ def queued(
 
 
 def _are_of_other_projects(entries: Iterable[InQueue], project: str) -> bool:
+    """Whether all entries are of other projects. Not if either side has a container without a project."""
     return bool(project) and all(entry.project and entry.project != project for entry in entries)
 
 
 def _requests(
     port: Port, catalog: PortCatalog, settings: Iterable[PublishedPort]
 ) -> Iterator[tuple[PortRequest, list[InQueue]]]:
-    """The requests that overlap a port, each with its entries in the queue."""
-    failed = catalog.directory.failed
+    """The requests that overlap a port, each with its entries in the queue.
+
+    ``catalog`` has the requests from labels, each with the containers that make it.
+    """
+    failed_hosts = catalog.directory.failed
     for overlapping in filter(port.overlaps, catalog.ports):
-        for request, candidates in catalog.requests(overlapping).items():
+        for request, backends in catalog.requests(overlapping).items():
             if request.place != WAITING:
                 entries = [
                     InQueue(
                         request.place,
                         request.name,
                         project=backend.project or "",
-                        is_ready=backend.ready and backend.origin not in failed,
+                        is_ready=backend.ready and backend.origin not in failed_hosts,  # origin: its host
                     )
-                    for backend in candidates
+                    for backend in backends
                 ]
                 yield request, entries
     for request in map(claim_of_setting, settings):

@@ -42,7 +42,11 @@ from tulle.sim.users import Container, UserRequest, Watcher
 
 
 class Machine:
-    """A host that outlives its daemons. It records what they acknowledged, for ``invariants`` to check."""
+    """A host that outlives its daemons. It records what they acknowledged, for ``invariants`` to check.
+
+    ``network`` is the simulated underlay. ``watcher`` gets the events of all machines, on which
+    ``invariants`` runs its checks.
+    """
 
     def __init__(
         self, number: int, settings: Settings, network: Network, rng: Random, watcher: Watcher[Machine]
@@ -57,7 +61,7 @@ class Machine:
         self.named: set[tuple[str, str, IPv4Address]] = set()
         """The acknowledged DNS names, as (container id, name without the domain, address)."""
         self.memberships: dict[str, tuple[IsolatedNetwork, IPv4Address]] = {}
-        """The isolated network of each container, and its address there."""
+        """The isolated network of each container, and its address there. Unrelated to cluster membership."""
         self.targets: list[str] = []  # the hosts that its daemons are configured to dial
         self.waiting: dict[int, UserRequest] = {}
         self.daemon: Daemon | None = None
@@ -80,14 +84,17 @@ class Machine:
     # -- the life of daemons
 
     def start(self, reaches: Callable[[str, str], bool]) -> None:
-        """Start a daemon with the records on the disk, like ``tulle daemon run``."""
+        """Start a daemon with the records on the disk, like ``tulle daemon run``.
+
+        ``reaches`` returns whether packets pass between two underlay addresses.
+        """
         if self.daemon is not None:
             return
         self.kernel.alive = True
         rng = Random(self._rng.getrandbits(64))
-        adopted = self.kernel.tables if self._runs else None
+        previous_tables = self.kernel.tables if self._runs else None  # forwarding tables outlive a daemon
         self.daemon = Daemon(
-            self.number, self.name, self._settings, self._network, self, rng, reaches, adopted
+            self.number, self.name, self._settings, self._network, self, rng, reaches, previous_tables
         )
         self._runs += 1
         self._network.add(self.daemon)
@@ -121,7 +128,10 @@ class Machine:
             self.daemon.readdress(settings.interfaces(self.number))
 
     def lose_disk(self, keep_name: bool = False) -> None:
-        """Delete the state file. The daemon must not be running."""
+        """Delete the state file. The daemon must not be running.
+
+        The host gets a new peer ID, unless ``keep_name`` is set.
+        """
         self.watcher.disk_lost(self)
         self.disk.wipe()
         self.promised.clear()
@@ -152,7 +162,9 @@ class Machine:
         return self._network.clock.mono
 
     def call(self, work: Callable[[], None]) -> None:
-        """Let the daemon execute a call."""
+        """Run ``work`` in the daemon, and execute the events that it causes. A suspended daemon does that
+        later. Without a daemon nothing happens.
+        """
         if self.daemon is not None:
             self.daemon.do(work)
 
@@ -207,8 +219,8 @@ class Machine:
     def cancel_request(self, ident: str) -> None:
         """Cancel the waiting requests of this container."""
         daemon = self.daemon
-        for ticket, asked in list(self.waiting.items()):
-            if asked.ident == ident and daemon is not None:
+        for ticket, request in list(self.waiting.items()):
+            if request.ident == ident and daemon is not None:
                 self._cancelled[ticket] = self.waiting.pop(ticket).ident
                 daemon.do(partial(daemon.ipam.cancel, ticket))
 
@@ -275,6 +287,7 @@ class Machine:
     def revoke(self, victim: Machine, password: bytes) -> bool:
         """``tulle host revoke --force`` here; whether it was done. Hosts that the victim admitted stay."""
         key = HostKey.from_seed(victim.host_key()).public
+        # Only the victim's actions after ``since`` are suspect. With infinity, none is.
         return self._change_members(lambda members: members.commands.revoke(key, password, since=math.inf))
 
     def rejoin_with_new_key(self) -> None:
@@ -300,16 +313,16 @@ class Machine:
     def answered(self, answer: Done | Failed) -> None:
         """Complete a request. If it was refused or cancelled, release any address that it has left behind."""
         ticket = answer.ticket
-        asked = self.waiting.pop(ticket, None)
-        if asked is None:
+        request = self.waiting.pop(ticket, None)
+        if request is None:
             if ticket in self._cancelled:
                 self._release_unused(self._cancelled.pop(ticket))
             return
         if isinstance(answer, Done):
-            self._done(asked, answer.result)
-        elif asked.what in ("allocate", "claim"):
-            self._release_unused(asked.ident)
-        self.watcher.answered(self, asked, answer)
+            self._done(request, answer.result)
+        elif request.what in ("allocate", "claim"):
+            self._release_unused(request.ident)
+        self.watcher.answered(self, request, answer)
 
     def host_key(self) -> bytes:
         """The seed of the host's key. It is on the disk like everything else."""
@@ -323,30 +336,30 @@ class Machine:
         self.waiting[ticket] = UserRequest(what, ident, hostname, self.now, messages_sent)
         return ticket
 
-    def _done(self, asked: UserRequest, result: object) -> None:
+    def _done(self, request: UserRequest, result: object) -> None:
         daemon = self.daemon
         assert daemon is not None
-        if asked.what in ("allocate", "claim", "adopt"):
+        if request.what in ("allocate", "claim", "adopt"):
             assert isinstance(result, IPv4Interface)
-            self._attach(asked, result)
-        elif asked.what == "rmpeer":
-            daemon.node.remove_host(PeerName(int(asked.ident)))
-        elif asked.what == "reset":
+            self._attach(request, result)
+        elif request.what == "rmpeer":
+            daemon.node.remove_host(PeerName(int(request.ident)))
+        elif request.what == "reset":
             assert isinstance(result, HandoverResult)
-            may_wipe = result.confirmed or asked.ident == "force"
+            may_wipe = result.confirmed or request.ident == "force"
             # Not immediately: the daemon that ``_leave`` stops is still executing its events.
             self._network.clock.call_after(0, self._leave, daemon, may_wipe)
 
-    def _attach(self, asked: UserRequest, interface: IPv4Interface) -> None:
+    def _attach(self, request: UserRequest, interface: IPv4Interface) -> None:
         """Connect a container that has got its address, advertise it, and register its DNS names."""
-        daemon, ident = self.daemon, asked.ident
+        daemon, ident = self.daemon, request.ident
         assert daemon is not None
         container = self.containers.get(ident)
-        if container is None and asked.what == "adopt":  # it has exited while the request was waiting
+        if container is None and request.what == "adopt":  # it has exited while the request was waiting
             daemon.ipam.release(ident, interface.ip, daemon.now)
             return
         if container is None:
-            container = self.containers[ident] = Container(ident, asked.hostname)
+            container = self.containers[ident] = Container(ident, request.hostname)
         self.promised.setdefault(ident, set()).add(interface)
         if interface not in container.addresses:
             container.addresses.add(interface)
@@ -356,10 +369,10 @@ class Machine:
             if joined:
                 self.memberships[ident] = joined
         self._describe_networks(daemon)
-        if asked.hostname:
-            daemon.names.add(ident, of_container(asked.hostname, DOMAIN), interface.ip, daemon.now)
-            self._name_on_network(daemon, ident, asked.hostname)
-            self._network.clock.call_after(0, self._confirm, daemon, ident, asked.hostname, interface.ip)
+        if request.hostname:
+            daemon.names.add(ident, of_container(request.hostname, DOMAIN), interface.ip, daemon.now)
+            self._name_on_network(daemon, ident, request.hostname)
+            self._network.clock.call_after(0, self._confirm, daemon, ident, request.hostname, interface.ip)
 
     def _confirm(self, daemon: Daemon, ident: str, hostname: str, address: IPv4Address) -> None:
         """Acknowledge a name once it is on disk. If the write has failed, stop the container."""
@@ -373,13 +386,13 @@ class Machine:
             self.end(ident)
 
     def _release_unused(self, ident: str) -> None:
-        """Release the addresses of a refused request."""
+        """After a refused or cancelled request, release the addresses that the container does not use."""
         daemon = self.daemon
         if daemon is None:
             return
-        had = self.containers[ident].addresses if ident in self.containers else set()
+        in_use = self.containers[ident].addresses if ident in self.containers else set()
         for interface in daemon.ipam.lookup(ident):
-            if interface not in had:
+            if interface not in in_use:
                 daemon.ipam.release(ident, interface.ip, daemon.now)
 
     def _remove_container(self, ident: str) -> None:
@@ -413,6 +426,7 @@ class Machine:
                 daemon.networks.remove(network, daemon.now)
 
     def _release(self, ident: str) -> None:
+        """Remove a stopped container's advertisements, addresses, DNS names and record from the daemon."""
         daemon = self.daemon
         assert daemon is not None
         daemon.networks.advertise(ident, None, ())

@@ -6,8 +6,10 @@ from the previous start's launch peers is applied. For example, after a start wi
 ``host forget b``, a start with ``a b c`` has the targets ``c a``.
 
 Each target is saved with its *preference*, a number that decides which of two connections to one peer is kept
-(``mesh/dialing/configured_targets.py``). *Seeds* are the targets that came with a join token, and that no
-user has chosen.
+(``mesh/dialing/configured_targets.py``).
+
+*Seeds* are the targets that came with a join token, and that no user has chosen. They only serve to find the
+cluster, so afterwards ``status`` does not report an unreachable seed, unless a host is expected there.
 """
 
 from collections.abc import Iterable, Mapping, Sequence
@@ -49,7 +51,8 @@ def restored_seeds(
     if saved is None:
         return _first_seeds(records, targets, options)
     if options.invitation is not None:
-        new_peers = [peer for peer in options.peers if targets.get(peer) is None]  # without a preference
+        # A newly specified target has no preference yet: see ``restored_targets``.
+        new_peers = [peer for peer in options.peers if targets.get(peer) is None]
         saved += new_peers
     return [target for target in targets if target in saved]
 
@@ -67,7 +70,7 @@ def seen_preference_record(preference: int) -> Record:
 
 
 def restored_seen_preference(records: Sequence[Record]) -> int:
-    """The highest preference that a link of this host has had."""
+    """The highest preference that a link of this host has had. New targets must rank above it."""
     return _decoded(records, SEEN_PREFERENCE, int) or 0
 
 
@@ -88,28 +91,31 @@ def restored_targets(records: Sequence[Record], peers: Sequence[str] | None) -> 
     targets = {target: preferences.get(target) for target in saved}
     if peers is None:
         return targets
-    former = _decoded(records, LAUNCH_PEERS, list[str])
-    if former is None:  # they were not saved; assume that they were the peers that are already targets
-        former = [peer for peer in peers if peer in targets]
-    return _with_launch_peers(targets, former, peers)
+    previous = _decoded(records, LAUNCH_PEERS, list[str])
+    if previous is None:  # the previous launch peers are unknown; assume those that are targets already
+        previous = [peer for peer in peers if peer in targets]
+    return _with_launch_peers(targets, previous, peers)
 
 
 def _with_launch_peers(
-    targets: Mapping[str, int | None], former: Sequence[str], peers: Sequence[str]
+    targets: Mapping[str, int | None], previous: Sequence[str], peers: Sequence[str]
 ) -> dict[str, int | None]:
-    """Apply the difference between the ``former`` launch peers and ``peers`` to the targets.
+    """Apply the difference between the ``previous`` launch peers and ``peers`` to the targets.
 
     Removed peers are dropped, and new peers go to the front. If the user has reordered the peers, all peers
     that are still targets go to the front too, in the new order.
     """
-    is_reordered = [peer for peer in peers if peer in former] != [peer for peer in former if peer in peers]
-    front = [peer for peer in peers if peer not in former or (is_reordered and peer in targets)]
-    removed = set(former) - set(peers)
+    kept_in_new_order = [peer for peer in peers if peer in previous]
+    kept_in_old_order = [peer for peer in previous if peer in peers]
+    is_reordered = kept_in_new_order != kept_in_old_order
+    front = [peer for peer in peers if peer not in previous or (is_reordered and peer in targets)]
+    removed = set(previous) - set(peers)
     rest = {target: targets[target] for target in targets if target not in removed and target not in front}
     return dict.fromkeys(front) | rest  # the peers in front have no preference yet
 
 
 def _decoded[Value](records: Sequence[Record], name: tuple[str, str], kind: type[Value]) -> Value | None:
+    """The JSON value of the record ``name``, which is a kind and a key; None if it is missing or damaged."""
     try:
         return msgspec.json.decode(next(saved_values(records, *name), b""), type=kind)
     except msgspec.MsgspecError:

@@ -85,6 +85,8 @@ class SleeveTransport:
 
     def link_up(self, neighbour: Neighbour, now: Instant) -> None:
         """Open a path to the peer of a new link, and start testing it."""
+        # Only on an outbound link is ``remote_port`` the peer's mesh port. Without candidate addresses, the
+        # path waits for the peer's first datagram.
         candidates = (UdpAddress(neighbour.remote_ip, neighbour.remote_port),) if neighbour.outbound else ()
         setup = Setup(
             path=self._next_id(),
@@ -98,7 +100,8 @@ class SleeveTransport:
             through_nat=neighbour.translated,
             preferred=candidates[0] if candidates else None,
         )
-        weave_key = neighbour.session_key if neighbour.secret else None
+        # A tulle peer gets tulle's datagram format, with derived keys, and a Weave Net peer gets Weave Net's.
+        weave_key = neighbour.session_key if neighbour.secret else None  # ``secret``: frames are encrypted
         weave = WeavePath(self._me, neighbour.peer, weave_key, neighbour.outbound)
         format = link_path(neighbour) if neighbour.native else weave
         self._by_link[neighbour.link] = self._open(setup, neighbour.peer, format, now, neighbour.link)
@@ -183,7 +186,7 @@ class SleeveTransport:
         """
         setup = Setup(
             path=self._next_id(),
-            conn_uid=0,
+            conn_uid=0,  # there is no link
             is_initiator=self._me < peer,
             encrypted=format.keys is not None,
             candidates=tuple(candidates),
@@ -192,7 +195,7 @@ class SleeveTransport:
             port=self._port,
             through_nat=True,
         )
-        return self._open(setup, peer, format, now, None).id
+        return self._open(setup, peer, format, now, link=None).id
 
     def set_direct_short_id(self, path: PathId, short_id: ShortId | None, now: Instant) -> None:
         """The peer of a path without a link has another short id, or none any more."""
@@ -222,7 +225,10 @@ class SleeveTransport:
         return None if known is None else known.link
 
     def busy_until(self, path: PathId) -> float:
-        """When frames last passed on this path, or a few seconds later (monotonic)."""
+        """Until when (monotonic) a direct path is busy, so that it is not closed as idle.
+
+        That is when frames last passed on it, or a few seconds later.
+        """
         return self._paths[path].monitor.busy_until()
 
     # What other ends see

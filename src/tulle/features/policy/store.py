@@ -1,7 +1,8 @@
 """Stores the allow rules of this host's containers in the state file, and decides how long they last.
 
 Docker reports when a container is removed, so rules that are marked ``in_docker`` stay until then. Other
-engines do not, so their containers' rules end when the container stops, unless its restart would need them.
+engines do not, so their containers' rules end when the container stops. The exception is rules from a user's
+command, if the container can restart with the same id (``obsolete_after_stop``).
 """
 
 import logging
@@ -24,9 +25,11 @@ MAX_KEPT = 1000
 class StoredPolicy(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """The rules of one container, as texts.
 
-    ``label`` came with the request of a runtime; version 0.6 also stored container labels here. ``command``
-    was set by a user afterwards, and replaces the label. ``of_image``: version 0.6 has found that the
-    container's label is inherited. ``in_docker``: Docker reports when the container is removed.
+    - ``label``: the rules that came with a runtime's request. Version 0.6 also stored container labels here.
+    - ``command``: the rules that a user has set afterwards with ``tulle policy``. They replace ``label``.
+    - ``of_image``: version 0.6 has found that the container's label is inherited from its image. This still
+      decides whether the label applies, when tulle cannot find that out itself.
+    - ``in_docker``: Docker reports when the container is removed.
     """
 
     label: str | None = None
@@ -50,7 +53,7 @@ class PolicyStore:
         self._keep = keep
         self._known: dict[str, StoredPolicy] = {}
         self.in_docker: set[str] = set()
-        """The Docker containers with rules."""
+        """The ids of the containers that have rules, and whose policy is marked ``in_docker``."""
         self.command_listeners: list[Callable[[], None]] = []
         """Called when the rules of a command have changed."""
         self._has_heard_docker = False  # see ``obsolete_after_listing``
@@ -84,8 +87,9 @@ class PolicyStore:
     def obsolete_after_stop(self, ident: str, find_running: Callable[[], Set[str]]) -> list[str]:
         """The containers whose rules can be forgotten now that this container has stopped.
 
-        Podman restarts a container with the same id and reports its label again, so only commands are kept.
-        Podman never reports a removal, so beyond ``MAX_KEPT`` the oldest commands are forgotten.
+        Podman restarts a container with the same id and reports its label again, so only rules from a command
+        are kept. Podman never reports a removal, so only the latest ``MAX_KEPT`` stopped containers keep
+        them. ``find_running`` returns the ids of the running containers.
         """
         policy = self.get(ident)
         if policy.in_docker:
@@ -93,7 +97,7 @@ class PolicyStore:
         running = find_running()
         if ident in running:  # it was started again before its former interface was gone
             return []
-        if policy.command is None or not is_engine_id(ident):
+        if policy.command is None or not is_engine_id(ident):  # other ids are namespaces, such as netns:web
             return [ident]
         outside_docker = (other for other, stored in self._known.items() if not stored.in_docker)
         stopped = [other for other in outside_docker if other not in running]  # the oldest first

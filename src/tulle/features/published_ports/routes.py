@@ -31,6 +31,11 @@ class PublishBody(msgspec.Struct, forbid_unknown_fields=True):
 
 
 class PublishedPortRoutes:
+    """``settings`` changes the ports of all hosts, and ``listing`` describes their state on this host.
+
+    ``unapplied`` returns the requests for ports that have no effect; by default there are none.
+    """
+
     def __init__(
         self,
         settings: PortSettings,
@@ -53,20 +58,21 @@ class PublishedPortRoutes:
         ]
 
     async def list(self, request: web.Request) -> web.Response:
-        await self._listing.find_firewalls()
+        await self._listing.find_firewalls()  # ``reports`` lists the firewalls that each port bypasses
         subnets = {"subnets": self._subnets} if await switch(request, "subnets") else {}
         return as_json({"ports": self._listing.reports(), "unapplied": self._unapplied(), **subnets})
 
     async def publish(self, request: web.Request) -> web.Response:
         body = await read_body(request, PublishBody)
         network = self._networks.get(body.network) if body.network else SHARED
-        zone = network.name if network.isolated else ""
+        network_name = network.name if network.isolated else ""
         check_range(body.port, body.target or body.port, body.size)
         address = body.address and parse_listen_address(body.address)
         port = Port(body.protocol, body.port, body.size, address, body.affinity)
-        setting = setting_for(port, body.name.lower(), body.target or body.port, zone)
+        setting = setting_for(port, body.name.lower(), body.target or body.port, network_name)
         modified = not self._settings.is_published(setting)
-        return as_json({"problem": await self._settings.add(setting), "modified": modified})
+        problem = await self._settings.add(setting)  # why this host's options keep the port closed, or ""
+        return as_json({"problem": problem, "modified": modified})
 
     async def withdraw(self, request: web.Request) -> web.Response:
         first, dash, last = request.match_info["port"].partition("-")

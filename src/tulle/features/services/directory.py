@@ -50,7 +50,7 @@ class Directory:
         return DataOwners(self._channel.project_claims(project), self._channel.peers)
 
     def data_claims(self, project: str) -> list[Claim]:
-        """The standing claims that have data, the best one first."""
+        """The claims on volumes that are in effect (``standing``), the highest rank first."""
         return [claim for claim in self.owners(project).standing if volumes_of(claim)]
 
     def containers(self, project: str = "") -> list[ContainerInfo]:
@@ -75,14 +75,20 @@ class Directory:
                 runs=container.runs,
                 is_ready=container.runs and container.ready and not self._is_second_copy(container),
                 has_failed=container.has_failed,
-                has_data=container.data != () or container.is_data_store,  # None, for unknown, counts too
+                # ``data`` is None while it is unknown, which is treated as having data.
+                has_data=container.data != () or container.is_data_store,
             )
             for container in self.containers(project)
             if container.has_run
         ]
 
     def _is_second_copy(self, container: ContainerInfo) -> bool:
-        record = self._channel.get(self.me, (self._inventory.network_owner(container) or container).id)
+        """Whether another host has the data of its service, so that it has no DNS names and no ports here.
+
+        For a container that shares another container's network namespace, that container's record decides.
+        """
+        owner = self._inventory.network_owner(container) or container
+        record = self._channel.get(self.me, owner.id)
         return record is not None and record.is_second_copy
 
     async def _respond(self, project: str) -> list[Replica]:
@@ -94,33 +100,34 @@ class Directory:
         """The replicas of one project or of all projects, on all hosts.
 
         Each host that has the project is asked. Gossip stands in for the hosts that do not respond.
+
+        A host has a project if it gossips a replica or a claim on data for it. A project with the same name
+        that uses only bridges on some host is another project, so that host's replicas of it are ignored.
+        This host's own replicas count for ``project``, and for every project that any host has.
         """
         records = self._channel.of_project(project) if project else self._channel.all()
         gossiped = recorded(records)
         claims = self._channel.claims(ClaimKind.DATA, project or None)
-        # A project with the same name that uses only bridges on some host is another project.
-        # So ``known`` has the pairs of host and project that count, and responses are limited to them.
-        known = {(replica.host, replica.project) for replica in gossiped}
-        known |= {(claim.host, claim.project) for claim in claims}
-        projects = {project, *(name for _, name in known)}
-        known |= {(self.me, name) for name in projects}
-        asked = {host for host, _ in known if self._node.hosts.is_connected(host)}
-        responses = await self._rpc.call_each(asked, SUBJECT, project)
-        responded = {host for host, response in responses.items() if isinstance(response, list)}
-        found = [replica for replica in gossiped if replica.host not in responded]
+        host_projects = {(replica.host, replica.project) for replica in gossiped}
+        host_projects |= {(claim.host, claim.project) for claim in claims}
+        projects = {project, *(name for _, name in host_projects)}
+        host_projects |= {(self.me, name) for name in projects}
+        asked = {host for host, _ in host_projects if self._node.hosts.is_connected(host)}
+        results = await self._rpc.call_each(asked, SUBJECT, project)  # by host: its replicas, or an error
+        responses = {host: result for host, result in results.items() if isinstance(result, list)}
+        found = [replica for replica in gossiped if replica.host not in responses]
         for host, response in responses.items():
-            if isinstance(response, list):
-                found += [
-                    structs.replace(each, host=host) for each in response if (host, each.project) in known
-                ]
-        return [replica for replica in found if replica.host in self._channel.peers]
+            found += [
+                structs.replace(each, host=host) for each in response if (host, each.project) in host_projects
+            ]
+        return [replica for replica in found if replica.host in self._channel.peers]  # as in ``hosts``
 
     def rows(self, replicas: list[Replica], projects: Iterable[str]) -> list[ServiceRow]:
         """The rows of ``project ls`` for these replicas, and for the claims of these projects."""
         claims, lost = list[Claim](), dict[PeerName, Host]()
         for project in projects:
             claims += self.data_claims(project)
-            for claim, name in self.owners(project).lost.items():
+            for claim, name in self.owners(project).lost.items():  # the claims of hosts that have left
                 lost[claim.host] = Host(id=claim.host, name=name, connected=False, has_failed=True)
         peers = {replica.host for replica in replicas} | {claim.host for claim in claims}
         return service_rows(replicas, claims, {peer: self.host(peer) for peer in peers} | lost)

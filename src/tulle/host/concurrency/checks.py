@@ -107,11 +107,14 @@ class Check:
             self._wake(len(self._waiters), succeeded=False)
 
     async def finish(self) -> None:
-        """Call ``work`` now, and again until it has succeeded and no further call is due."""
+        """Call ``work`` now, and again until it has succeeded and no further call is due.
+
+        This is one round of ``run``. Call it instead of ``run`` for work that needs no permanent loop.
+        """
         try:
             await self._repeat()
         finally:
-            failures.resolved(self)
+            failures.resolved(self)  # removes this check's error from ``status``, even after a cancellation
 
     async def _repeat(self) -> None:
         last_error, backoff = "", RETRY_DELAY

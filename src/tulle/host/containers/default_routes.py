@@ -19,6 +19,12 @@ from tulle.problems import Code
 
 
 class DefaultRoutes:
+    """Checks a container when it gets an endpoint, and whenever one of its default routes changes.
+
+    ``rechecks`` runs these checks in the background, and retries them after errors. A container cannot be
+    checked before the engine has reported its network namespace (``container.reference``).
+    """
+
     def __init__(self, endpoints: Endpoints, rechecks: Rechecks) -> None:
         self._endpoints, self._rechecks = endpoints, rechecks
         self._listener: DefaultRouteNotifications | None = None  # opened for the first container
@@ -74,7 +80,9 @@ class DefaultRoutes:
 
     def _listen(self) -> None:
         try:
-            self._listener = self._listener or DefaultRouteNotifications(self._route_changed, self._check_all)
+            self._listener = self._listener or DefaultRouteNotifications(
+                changed=self._route_changed, missed=self._check_all
+            )
         except PermissionError:
             effect = "containers with several networks can bypass their VPN"
             remedy = "run `tulle up`, which updates the systemd unit, or grant that capability"
@@ -92,9 +100,11 @@ class DefaultRoutes:
             self.request_check(veth)
 
     def _check_all(self) -> None:
+        """Notifications were lost, so any route may have changed."""
         for namespace in self._veths_in:
             self._route_changed(namespace)
 
 
 def _placement(endpoint: Endpoint) -> tuple[object, ...]:
+    """The container and the index of the host-side veth. If either changes, the endpoint has moved."""
     return endpoint.container, endpoint.index

@@ -88,6 +88,7 @@ def local_data(mounts: Iterable[DataMount], project_directory: str) -> tuple[Dat
             continue
         root, status = _find(mount.path)
         is_directory = status is None or stat.S_ISDIR(status.st_mode)
+        # Test again: a symbolic link may point to shared storage, or the path may exist only in another view.
         if is_directory and not _is_shared(root, _resolved(root, mount.path)):
             found.add(mount)
     return tuple(sorted(found, key=lambda mount: (mount.volume, mount.path)))
@@ -143,7 +144,7 @@ def is_deleted(location: Location) -> bool:
         except FileNotFoundError, NotADirectoryError:
             continue
         except PermissionError:
-            if root:  # without access to the first process, only the daemon's own view applies
+            if root:  # without access to process 1, only the daemon's own view applies
                 continue
         except OSError as error:
             log.debug("cannot look at %s: %s", location.path, error)
@@ -153,7 +154,7 @@ def is_deleted(location: Location) -> bool:
 
 
 def _find(path: str) -> tuple[str, os.stat_result | None]:
-    """The root below which a path of the host exists, and its status; None if it exists nowhere."""
+    """The first of the ``_ROOTS`` that has a path of the host, and the path's status; ("", None) if none."""
     for root in _ROOTS:
         try:
             return root, os.stat(root + path)

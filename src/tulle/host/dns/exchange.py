@@ -23,6 +23,7 @@ from tulle.names.question import HEADER, parse, truncate
 log = logging.getLogger(__name__)
 
 USEFUL_RCODES = (int(dns.rcode.NOERROR), int(dns.rcode.NXDOMAIN))
+"""The response codes that answer a question. With any other code, the server has failed or refused."""
 # A DNS header begins with the id (bytes 0 and 1), the flags (2 and 3), and the number of questions (4 and 5).
 _RESPONSE, _TRUNCATED = 0x80, 0x02  # flags in byte 2
 _RCODE_BITS = 0x0F  # in byte 3
@@ -133,6 +134,7 @@ class Exchange:
         self._tasks[task] = server
 
     def _add(self, server: str, reply: bytes | None, problem: Exception | None) -> None:
+        """Queue the result of an attempt for ``next``."""
         if problem is not None:
             log.debug("DNS server %s: %s", server, problem)
         self._replies.append((server, reply))
@@ -146,7 +148,7 @@ class Exchange:
 def is_reply(data: bytes, sent: bytes, section: bytes) -> bool:
     """Whether ``data`` is the reply to ``sent``, whose question section is ``section`` (lower case).
 
-    An error without a question is valid, too.
+    A reply without a question is accepted only if it is an error, such as REFUSED.
     """
     if len(data) < HEADER or data[:2] != sent[:2] or not data[2] & _RESPONSE:
         return False

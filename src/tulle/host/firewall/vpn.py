@@ -3,7 +3,8 @@
 The table marks the packets that are allowed, and ``wireguard_rules`` drops the unmarked ones. WireGuard
 itself checks the source address of each client. The chains are:
 
-- ``passing`` gives the marks: ``PUBLISHED`` lets a packet be forwarded, and ``FOR_HOST`` lets it reach DNS.
+- ``passing`` gives the marks. ``PUBLISHED``, which the packets of published ports have too, lets a packet be
+  forwarded. ``FOR_HOST`` lets it reach DNS.
 - ``arriving`` calls ``passing`` for each packet.
 - ``forward`` calls it again if another firewall has overwritten the mark since.
 - ``names`` DNATs the clients' DNS queries to the daemon.
@@ -14,6 +15,8 @@ survive when a client fails over to another host as its VPN endpoint.
 Subnets can overlap, so a container's network is recognized by its MAC address. On an isolated network, the
 MAC address begins with ``PREFIX`` and the network number. All MAC addresses without ``PREFIX`` belong to the
 shared network.
+
+Each rule is a tuple of its chain, its comment ("" for none) and its expressions.
 """
 
 from collections.abc import Collection, Mapping, Sequence
@@ -78,10 +81,11 @@ def table(
     rules = [
         rule for segment in sorted(clients) for rule in _rules(segment, clients[segment], device, bridge, dns)
     ]
-    is_lost = [marks.has(marks.PACKET, marks.PUBLISHED, "!="), UNTRACKED]
+    # ``passing`` makes a packet untracked when it gives the mark, and that survives an overwritten mark.
+    has_lost_mark = [marks.has(marks.PACKET, marks.PUBLISHED, "!="), UNTRACKED]
     hooks: list[nft.Rule] = [("arriving", "", [jump("passing")])]
     hooks += [
-        ("forward", "lost marks", [match(meta(key), device), *is_lost, jump("passing")])
+        ("forward", "lost marks", [match(meta(key), device), *has_lost_mark, jump("passing")])
         for key in ("iifname", "oifname")
     ]
     return CLIENTS.commands(_CHAINS, [*rules, *hooks]) if rules else []
@@ -94,7 +98,9 @@ def _rules(
     bridge: str,
     dns: tuple[str, int] | None,
 ) -> list[nft.Rule]:
+    """The rules for the VPN clients with these ``addresses``: first DNS, then IPv4 and IPv6 traffic."""
     server, number = str(dns_address(segment.subnet)), segment.number
+    # Each IPv6 address or subnet is the IPv4 one with tulle's IPv6 prefix.
     ipv4, ipv6 = sorted(map(str, addresses)), sorted(str(with_prefix(address)) for address in addresses)
     subnet_6, others_6 = subnet_with_prefix(segment.subnet), list(map(subnet_with_prefix, segment.others))
     from_ipv4 = [match(meta("iifname"), device), match(field("ip", "saddr"), any_of(ipv4))]
@@ -108,7 +114,7 @@ def _rules(
         ]
     return [
         *rules,
-        ("passing", "", [*to_server, RETURN]),
+        ("passing", "", [*to_server, RETURN]),  # ``server`` is in the subnet: skip the marks below
         *_passing("ip", ipv4, segment.subnet, segment.others, number, device, bridge),
         *_passing("ip6", ipv6, subnet_6, others_6, number, device, bridge),
     ]
@@ -123,15 +129,18 @@ def _passing(
     device: str,
     bridge: str,
 ) -> list[nft.Rule]:
-    """Mark the packets of one IP version between these clients and their network."""
+    """Mark the packets of one IP version between these clients and their network.
+
+    ``protocol`` is "ip" or "ip6", and ``network`` the network number. For ``others``, see ``Segment``.
+    """
     source, destination, inside = field(protocol, "saddr"), field(protocol, "daddr"), prefix(subnet)
     from_clients = [match(meta("iifname"), device), match(source, any_of(addresses))]
     to_clients = [match(meta("iifname"), bridge), match(destination, any_of(addresses))]
-    passing: list[Expression] = [marks.give(marks.PACKET, marks.PUBLISHED), NOTRACK]
+    allow: list[Expression] = [marks.give(marks.PACKET, marks.PUBLISHED), NOTRACK]
     return [
         *(("passing", "", [*from_clients, match(destination, prefix(other)), RETURN]) for other in others),
-        ("passing", "", [*from_clients, match(destination, inside), *passing]),
-        ("passing", "", [*to_clients, match(source, inside), sent_on(network), *passing]),
+        ("passing", "", [*from_clients, match(destination, inside), *allow]),
+        ("passing", "", [*to_clients, match(source, inside), sent_on(network), *allow]),
     ]
 
 

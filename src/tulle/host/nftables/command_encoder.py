@@ -64,9 +64,9 @@ def encode(commands: Iterable[Command]) -> list[Message]:
     set_ids = itertools.count(1)
     for command in commands:
         if isinstance(command, TableCommand):
-            kind, flags = _TABLE_VERBS[command.verb]
+            message_type, flags = _TABLE_VERBS[command.verb]
             name = text(nfnetlink.NAME, command.table)
-            messages.append(Message(kind, FAMILIES[command.family], name, flags))
+            messages.append(Message(message_type, FAMILIES[command.family], name, flags))
         else:
             messages += _ContentsEncoder(command, set_ids).encode()
     return messages
@@ -108,22 +108,22 @@ class _ContentsEncoder:
             self._add_rule(rule)
         return self._messages
 
-    def _add(self, kind: int, body: bytes, flags: int = CREATE) -> None:
-        self._messages.append(Message(kind, self._family, self._table + body, flags))
+    def _add(self, message_type: int, body: bytes, flags: int = CREATE) -> None:
+        self._messages.append(Message(message_type, self._family, self._table + body, flags))
 
     def _add_counter(self, name: str) -> None:
         body = text(nfnetlink.OBJECT_NAME, name) + number(nfnetlink.OBJECT_TYPE, nfnetlink.COUNTER_OBJECT)
         self._add(nfnetlink.NEWOBJ, body + nested(nfnetlink.OBJECT_DATA, b""))
 
     def _add_set(self, nft_set: Set) -> None:
-        kind, options = _TYPES[nft_set.kind], nft_set.options
+        key_type, options = _TYPES[nft_set.kind], nft_set.options
         flags = sum({_FLAG_BITS[flag] for flag in options.get("flags", ())})
-        body = _set_attributes(kind, flags, next(self._set_ids), options.get("size", 0))
+        body = _set_attributes(key_type, flags, next(self._set_ids), options.get("size", 0))
         if "timeout" in options:
             body += attribute(_SET_TIMEOUT, milliseconds(options["timeout"]))
         self._add(NEWSET, text(SET_NAME, nft_set.name) + body)
         the_set = nfnetlink.named_set(self._contents.table, nft_set.name)
-        elements = encode_elements(nft_set, kind)
+        elements = encode_elements(nft_set, key_type)
         self._messages += nfnetlink.change_elements(NEWSETELEM, self._family, the_set, elements)
 
     def _add_chain(self, chain: Chain) -> None:
@@ -141,27 +141,33 @@ class _ContentsEncoder:
         self._add(nfnetlink.NEWRULE, body, CREATE | APPEND)
 
     def _add_anonymous_set(self, members: Members) -> bytes:
-        """Add a set or map for the next rule. Returns the attributes with which the rule refers to it."""
-        ident, name = next(self._set_ids), text(SET_NAME, _ANONYMOUS_NAME)
-        value_kind, elements = members.value_kind, map(_key, members.keys)
-        flags = _ANONYMOUS if value_kind is None else _ANONYMOUS | _MAP
-        body = _set_attributes(members.kind, flags, ident, len(members.keys))
-        if value_kind is not None:
-            body += number(_SET_DATA_TYPE, value_kind.number) + number(_SET_DATA_LEN, value_kind.length)
+        """Add a set or map for the next rule. Returns the attributes with which the rule refers to it.
+
+        ``encode_rule`` calls this for each set in the rule, so the set's messages precede the rule's.
+        """
+        set_id, name = next(self._set_ids), text(SET_NAME, _ANONYMOUS_NAME)
+        value_type, elements = members.value_kind, map(_key, members.keys)
+        flags = _ANONYMOUS if value_type is None else _ANONYMOUS | _MAP
+        body = _set_attributes(members.kind, flags, set_id, len(members.keys))
+        if value_type is not None:
+            body += number(_SET_DATA_TYPE, value_type.number) + number(_SET_DATA_LEN, value_type.length)
+            # An element of a map is its key's attribute, followed by its value's.
             elements = map(bytes.__add__, elements, map(_value, members.values), strict=True)
         self._add(NEWSET, name + body)
-        the_set = self._table + name + number(_SET_ELEM_LIST_SET_ID, ident)
+        the_set = self._table + name + number(_SET_ELEM_LIST_SET_ID, set_id)
         self._messages += nfnetlink.change_elements(NEWSETELEM, self._family, the_set, elements)
-        return text(_LOOKUP_SET, _ANONYMOUS_NAME) + number(_LOOKUP_SET_ID, ident)
+        return text(_LOOKUP_SET, _ANONYMOUS_NAME) + number(_LOOKUP_SET_ID, set_id)
 
 
-def _set_attributes(kind: Type, flags: int, ident: int, size: int) -> bytes:
+def _set_attributes(key_type: Type, flags: int, set_id: int, size: int) -> bytes:
     """The attributes that every set has. The user data tells `nft list` the byte order of the elements."""
-    body = number(_SET_FLAGS, flags) + number(_SET_KEY_TYPE, kind.number) + number(_SET_KEY_LEN, kind.length)
+    body = number(_SET_FLAGS, flags)
+    body += number(_SET_KEY_TYPE, key_type.number) + number(_SET_KEY_LEN, key_type.length)
     if size:
         body += nested(_SET_DESC, number(_SET_DESC_SIZE, size))
-    byte_order = struct.pack("=BBI", 0, 4, 1 if kind.host_order else 2)  # type, length, value
-    return body + number(nfnetlink.SET_ID, ident) + attribute(_SET_USERDATA, byte_order)
+    # Type 0 is the keys' byte order. Its value has 4 bytes: 1 for the host's order, 2 for big endian.
+    byte_order = struct.pack("=BBI", 0, 4, 1 if key_type.host_order else 2)
+    return body + number(nfnetlink.SET_ID, set_id) + attribute(_SET_USERDATA, byte_order)
 
 
 @lru_cache(4096)  # the maps of all published ports use the same keys

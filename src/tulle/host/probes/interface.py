@@ -48,17 +48,16 @@ def describe(index: int, mac: str, other: IPv4Address, port: int | None, udp: bo
 
 
 def _port_use_over_ipv4(listeners: list[Listener], own: list[IPv4Address]) -> PortUse:
-    return _state(
-        listeners, [listener for listener in listeners if listener.address in (IPv4Address(0), *own)]
-    )
+    wildcard = IPv4Address(0)  # 0.0.0.0
+    reachable = [listener for listener in listeners if listener.address in (wildcard, *own)]
+    return _state(listeners, reachable)
 
 
 def _port_use_over_ipv6(listeners: list[Listener], own: list[IPv4Address]) -> PortUse:
-    own_ipv6 = list(map(with_prefix, own))
-    return _state(
-        listeners,
-        [listener for listener in listeners if listener.accepts_ipv6 or listener.address in own_ipv6],
-    )
+    own_ipv6 = list(map(with_prefix, own))  # a container's IPv6 addresses follow from its IPv4 addresses
+    # ``accepts_ipv6``: the socket listens at all IPv6 addresses.
+    reachable = [listener for listener in listeners if listener.accepts_ipv6 or listener.address in own_ipv6]
+    return _state(listeners, reachable)
 
 
 def _state(listeners: list[Listener], reachable: list[Listener]) -> PortUse:

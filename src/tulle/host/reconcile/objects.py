@@ -93,10 +93,10 @@ class DesiredLink(msgspec.Struct, frozen=True):
         return rtnl.get(netlink.get_link_by_index(self.index) if self.index else netlink.get_link(self.name))
 
     def changes(self, found: Link | None, master: int) -> list[tuple[str, Request]]:
-        """What is wrong with the link ``found``, each with the request that corrects it; empty without a
-        link.
+        """Each difference of the link ``found``, as a text and the request that corrects it.
 
-        ``master`` is the index of the wanted bridge, or 0.
+        Empty if the link is missing. ``master`` is the index of the wanted bridge, or 0. The requests do not
+        turn ARP on again; ``restore`` adds that.
         """
         if found is None:
             return []
@@ -162,13 +162,13 @@ class Address(msgspec.Struct, frozen=True):
             return ""
         if isinstance(self.address, IPv6Interface):
             found = rtnl.dump(netlink.list_ipv6_addresses(index))
-            own = [message for message in found if message.ip == str(self.address.ip)]
+            matching = [message for message in found if message.ip == str(self.address.ip)]
         else:
             found = rtnl.dump(netlink.list_addresses(index))
-            own = [message for message in found if message.ipv4 == self.address]
-        if not own:
+            matching = [message for message in found if message.ipv4 == self.address]
+        if not matching:
             return "was removed"
-        is_deprecated = bool(own[0].flags & netlink.IFA_F_DEPRECATED)
+        is_deprecated = bool(matching[0].flags & netlink.IFA_F_DEPRECATED)
         return "" if self.deprecated in (None, is_deprecated) else "had another lifetime"
 
     def restore(self, rtnl: Rtnl) -> None:
@@ -194,8 +194,8 @@ class Route(msgspec.Struct, frozen=True):
         index = _index(self.link)
         if not index:
             return ""
-        there = rtnl.dump(netlink.list_routes(self.table, index, netlink.FAMILY[self.network.version]))
-        return "" if any(route.network == self.network for route in there) else "was removed"
+        routes = rtnl.dump(netlink.list_routes(self.table, index, netlink.FAMILY[self.network.version]))
+        return "" if any(route.network == self.network for route in routes) else "was removed"
 
     def restore(self, rtnl: Rtnl) -> None:
         rtnl.send([netlink.on_link_route(_index(self.link), self.network, table=self.table)])
@@ -212,8 +212,8 @@ class Sysctl(msgspec.Struct, frozen=True):
         return f"the kernel setting net/{self.name}"
 
     def difference(self, rtnl: Rtnl) -> str:
-        there = sysctl.read(self.name)
-        return "" if there in (None, self.value) else f"was {there}"
+        actual = sysctl.read(self.name)
+        return "" if actual in (None, self.value) else f"was {actual}"
 
     def restore(self, rtnl: Rtnl) -> None:
         sysctl.write({self.name: self.value})

@@ -84,16 +84,19 @@ class Batch:
 
     Callers use ``run`` only for datagrams of a known path, so that an attacker cannot cause this work by
     varying the size.
+
+    The argument ``at`` is always a datagram's place in the batch, from 0.
     """
 
     def __init__(self) -> None:
         self.count = 0
-        self.buffer = room(_BUFFER_SIZE)
+        self.buffer = room(_BUFFER_SIZE)  # this function only allocates memory; it returns no scatter list
         self._split_buffers = memoryview(bytearray(HEADER.size * _MAX_DATAGRAMS)), self.buffer
         """The two buffers into which the kernel writes headers and bodies apart."""
         self._plain_room = self.room = Vectors([self.buffer])
+        """The room that receives a batch in one piece. ``room`` is the room for the next batch."""
         self._split_rooms: dict[int, Vectors] = {}
-        """By stride."""
+        """The cached rooms that receive a batch apart, by stride."""
         self._expected_stride = 0
         """The stride for which ``room`` separates headers and bodies; 0: it does not."""
         self._data: memoryview | None = None
@@ -200,13 +203,16 @@ class Batch:
         if self.count == 1:
             self._headers, self._bodies = data[: HEADER.size], data[HEADER.size :]
             return
-        self._headers = memoryview(b"".join([data[at : at + HEADER.size] for at in starts]))
-        bodies = b"".join([data[at + HEADER.size : at + stride] for at in starts])
+        self._headers = memoryview(b"".join([data[start : start + HEADER.size] for start in starts]))
+        bodies = b"".join([data[start + HEADER.size : start + stride] for start in starts])
         self._bodies = memoryview(bytearray(bodies))
         self._expect(stride)
 
     def _expect(self, stride: int) -> None:
-        """Prepare for datagrams of this size; 0: unknown."""
+        """Set ``room`` so that the next batch is received apart at this stride.
+
+        With 0, or any stride below ``_MIN_STRIDE``, it is received in one piece.
+        """
         if stride < _MIN_STRIDE:
             self._expected_stride, self.room = 0, self._plain_room
             return
@@ -214,5 +220,5 @@ class Batch:
         if found is None:
             if len(self._split_rooms) >= _MAX_CACHED_ROOMS:
                 self._split_rooms.clear()
-            found = self._split_rooms[stride] = Layout(*self._split_buffers, stride - HEADER.size)
+            found = self._split_rooms[stride] = Layout(*self._split_buffers, chunk=stride - HEADER.size)
         self._expected_stride, self.room = stride, found

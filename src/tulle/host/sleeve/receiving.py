@@ -61,8 +61,9 @@ class PathReceiver:
     def count(self, sent: int) -> PathCounters:
         """The packet counters; ``sent`` comes from the sending half. Also expires old units and keys.
 
-        The datagrams of units that never became complete are counted as received too. They are not
-        authenticated and may be forged, so the total is capped at the number that the other end has sent.
+        ``expected`` is how many datagrams the other end has sent, according to their numbers. ``received``
+        includes the datagrams of units that never became complete. They are not authenticated and may be
+        forged, so ``received`` is capped at ``expected``.
         """
         now = self._clock()
         self._reassembly.expire(now)
@@ -80,21 +81,21 @@ class PathReceiver:
         body = run.body if is_whole_unit else self._assemble(run, header)
         if body is None:
             return
-        opened = self.open(Unit(run.path, run.sequence, run.kind, run.padding, header, body, total))
-        if opened is not None:
-            self._dispatch(run.kind & KIND, opened, handler)
+        plaintext = self.open(Unit(run.path, run.sequence, run.kind, run.padding, header, body, total))
+        if plaintext is not None:
+            self._dispatch(run.kind & KIND, plaintext, handler)
 
     def open(self, unit: Unit) -> memoryview | None:
-        """Decrypt a unit of this path; None if it is dropped."""
-        first_datagram, opened = unit.sequence & NUMBERS, None
+        """The plaintext of a complete unit; None if the unit is replayed, forged or damaged."""
+        first_datagram, plaintext = unit.sequence & NUMBERS, None
         if self._window.is_fresh(first_datagram):
-            opened = _plain_contents(unit) if self._keys is None else self._decrypt(self._keys, unit)
-        if opened is None:
+            plaintext = _plain_contents(unit) if self._keys is None else self._decrypt(self._keys, unit)
+        if plaintext is None:
             self.dropped += unit.number
             return None
         self._window.mark(first_datagram, unit.number)
         self._received += unit.number
-        return opened
+        return plaintext
 
     def _assemble(self, run: Run, header: bytes) -> memoryview | None:
         """Add datagrams of an incomplete unit. Returns its encrypted contents when it is complete."""
@@ -120,19 +121,19 @@ class PathReceiver:
         size = len(sealed) - padding - TAG
         if not 0 <= size <= BUFFER or (padding and any(sealed[size + TAG :])):
             return None
-        opened = self._opened.take(size)
+        plaintext = self._opened.take(size)
         for keys in keyring.usable:
             aead = keys.aead(epoch, seal, now)
             if aead is None:  # this secret has no key for that epoch and cipher
                 continue
             try:
-                aead.decrypt_into(nonce(header), sealed[: size + TAG], header, opened)
+                aead.decrypt_into(nonce(header), sealed[: size + TAG], header, plaintext)
             except invalid_tag():
                 continue
-            keys.opened(epoch, now)
+            keys.opened(epoch, now)  # records that the other end uses this epoch
             if keys is not keyring.current:  # the other end may have switched to a renewed secret
                 keyring.confirm(keys, now)
-            return opened
+            return plaintext
         return None
 
     def _dispatch(self, kind: int, unit: memoryview, handler: UnitHandler) -> None:
@@ -157,8 +158,8 @@ def _plain_contents(unit: Unit) -> memoryview | None:
 
 
 def _parts(unit: memoryview) -> list[memoryview]:
-    """The parts of a unit, each of which follows its length; zeros may follow the last one."""
-    parts, start, end = [], LENGTH.size, len(unit)
+    """Split a unit of the form ``length, part, length, part, ...``. Zeros may follow the last part."""
+    parts, start, end = [], LENGTH.size, len(unit)  # ``start`` is the offset of a part, after its length
     while start <= end:
         (length,) = LENGTH.unpack_from(unit, start - LENGTH.size)
         stop = start + length

@@ -7,8 +7,8 @@ A broadcast follows one tree, and the failure of an idle link stays unnoticed fo
 - A broadcast has changed our state. A moment later, the change goes to some neighbours (``add``).
 - A neighbour has a new link, which may replace a failed one. It gets all recent changes (``repeat_recent``).
 
-Changes are combined, so a neighbour gets at most one message per channel in each ``DELAY_SECONDS``. The
-comparison of digests repairs what these copies miss, but later.
+Changes are combined, so a neighbour gets at most one message per channel in each ``DELAY_SECONDS``. What
+these copies miss arrives later, because neighbours periodically compare digests of their states.
 """
 
 import math
@@ -64,7 +64,7 @@ class BackupCopies:
             self.due = min(self.due, now + DELAY_SECONDS)
 
     def note_change(self, channel: str, keys: Keys) -> None:
-        """Remember a change for ``repeat_recent``."""
+        """Remember a change for ``repeat_recent``, unless it would exceed ``MAX_RECENT_KEYS``."""
         recent = self._recent.get(channel, frozenset())
         if keys and len(recent) + len(keys) <= MAX_RECENT_KEYS:
             self._recent[channel] = recent | keys

@@ -46,8 +46,11 @@ class Coalescing:
         return self._bytes_per_key.get(channel, 0.0) > BULKY_BYTES
 
     def defer(self, channel: str, keys: Keys, sender: PeerName | None) -> None:
-        """Forward these changes with the first ``tick`` after the pause."""
-        self._next_at.setdefault(channel, -math.inf)
+        """Forward these changes with the first ``tick`` after the pause; unlike ``add``, never immediately.
+
+        ``sender`` is None for this host's own changes.
+        """
+        self._next_at.setdefault(channel, -math.inf)  # a channel without a pause is due at the next ``tick``
         earlier_keys, earlier_sender = self._waiting.get(channel, (NO_KEYS, sender))
         # A neighbour is skipped only if it has sent all of the combined changes.
         self._waiting[channel] = (earlier_keys | keys, sender if earlier_sender == sender else None)

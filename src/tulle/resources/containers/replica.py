@@ -1,7 +1,9 @@
 """Gossips and stores the container records and claims of all hosts, as bytes. ``channel`` decodes them.
 
-Each host writes one map of versioned entries (``host_entries``). A map has a *floor*: an entry up to that
-version is removed unless the complete map lists it.
+Each host writes one map of versioned entries (``host_entries``). A removal leaves a tombstone, an entry with
+an empty body. To get rid of tombstones, the host raises its map's *floor*, a version that is sent only with
+the complete map. A receiver then deletes each entry up to that version that the complete map lacks. For
+example, floor 7 with only ``a`` deletes a ``b`` of version 5, but not a ``c`` of version 8.
 
 A message is a byte for its format, and a MessagePack array of ``[peer ID, floor, {key: [version, body]}]``.
 The floor is nil unless the message has the host's complete map. The keys that this channel gives to the mesh
@@ -49,7 +51,8 @@ _MESSAGE_BYTES = 256 << 10
 """Once a message has reached this size, the entries of further hosts go into the next message."""
 _ERASED_AHEAD = 1 << 16
 """An erasure raises the floor this far above the host's last version. So it also covers what the host writes
-before it learns of its removal. Otherwise the host's claims could come back with their old generation."""
+before it learns of its removal. Otherwise the host's claims could come back with their old generation, which
+ranks them. A host that returns after its removal must claim with generation 0."""
 _FINGERPRINT_SIZE = HASH_SIZE + 6  # with the peer ID
 
 
@@ -92,7 +95,7 @@ class ReplicatedMaps(ABC):
         self._size = 0  # the bytes of all entries
         self._fingerprints: dict[PeerName, bytes] = {}
         self._digest = b""  # empty after a change
-        self._unsaved: dict[str, Entry | None] = {}  # by the key of the stored record
+        self._unsaved: dict[str, Entry | None] = {}  # by the key of the stored record; None: delete it
         self._save_at = math.inf
 
     @abstractmethod
@@ -121,7 +124,7 @@ class ReplicatedMaps(ABC):
         self._save_at = -math.inf
 
     def collect(self, now: Instant) -> list[Save]:
-        """The records to store now."""
+        """The records to store now. An entry that is None gives a ``Save`` that deletes its record."""
         self._save_at = min(self._save_at, now.mono + SAVE_DELAY) if self._unsaved else math.inf
         if now.mono < self._save_at:
             return []
@@ -158,12 +161,16 @@ class ReplicatedMaps(ABC):
         return [pack(FORMAT, message) for message in messages]
 
     def merge(self, dialect: str, payload: bytes, sender: PeerName, broadcast: bool, now: Instant) -> Merged:
-        """See ``Channel``. Raises BadMessage."""
+        """Merge a neighbour's message. Raises BadMessage.
+
+        Returns three sets of keys: those ``received``, the ``fresh`` keys that have changed our copy, and the
+        ``outdated`` hosts, whose floor the mesh sends back to the neighbour.
+        """
         parts: list[_Part] = unpack(payload, FORMAT, list[_Part], "containers") or []
         received, fresh, outdated = set[object](), set[object](), set[object]()
         for host, floor, entries in (part for part in parts if part.is_plausible):
             known = self._entries_of(host)
-            update = known.news(entries, floor)
+            update = known.news(entries, floor)  # what they change in our copy; None: nothing
             received |= {host} if floor is not None else {(host, key) for key in entries}
             if update is None:
                 if entries and not known.entries:  # the sender still has the entries of an erased host
@@ -192,14 +199,17 @@ class ReplicatedMaps(ABC):
         return self._digest
 
     def compare(self, theirs: bytes, fine: bool, sender: PeerName, now: Instant) -> Keys | None:
-        """See ``Comparable``. Raises BadMessage."""
+        """The hosts whose maps the sender of the digest ``theirs`` may need. Raises BadMessage.
+
+        None asks for the sender's ``fine`` digest, because the hashes differ.
+        """
         if not fine:
             return NO_KEYS if theirs == self.digest(False, now) else None
         if len(theirs) % _FINGERPRINT_SIZE:
             raise BadMessage("a digest of the containers is cut off")
         received = {theirs[at : at + _FINGERPRINT_SIZE] for at in range(0, len(theirs), _FINGERPRINT_SIZE)}
         listed = (PeerName(int.from_bytes(fingerprint[HASH_SIZE:])) for fingerprint in received)
-        erased = (host for host in listed if self._erased.get(host) is not None)
+        erased = (host for host in listed if self._erased.get(host) is not None)  # the sender still has them
         differing = (host for host, ours in self._fingerprints.items() if ours not in received)
         return frozenset((*erased, *differing))
 
@@ -222,6 +232,7 @@ class ReplicatedMaps(ABC):
         return known
 
     def _has_room(self, host: PeerName, known: HostEntries, update: Update) -> bool:
+        """Whether an update stays within the limits. An update that does not add bytes always does."""
         growth = known.growth(update)
         divisor = 1 if host in self._topology else 2  # see ``MAX_HOSTS``
         return growth <= 0 or (
@@ -231,6 +242,7 @@ class ReplicatedMaps(ABC):
         )
 
     def _apply(self, host: PeerName, update: Update) -> None:
+        """Change a host's map, queue its records for the disk, and call ``_entry_changed`` for each entry."""
         known = self._entries_of(host)
         if update.floor != known.floor:
             self._unsaved[str(host)] = Entry(update.floor, b"")
@@ -243,8 +255,9 @@ class ReplicatedMaps(ABC):
         else:
             self._hosts.pop(host, None)
             self._fingerprints.pop(host, None)
-            if (forgotten := self._erased.add(host, known.floor)) is not None:
-                self._unsaved[str(forgotten)] = None
+            evicted_host = self._erased.add(host, known.floor)  # the oldest, if ``_erased`` was full
+            if evicted_host is not None:
+                self._unsaved[str(evicted_host)] = None  # deletes its stored floor
         for key, entry in update.entries.items():
             self._unsaved[f"{host} {key}"] = entry
             self._entry_changed(host, key, old_bodies.get(key, b""), entry.body if entry is not None else b"")

@@ -1,8 +1,9 @@
 """Lets containers' sockets reach Docker's resolver again after the engine has restarted with live restore.
 
-The resolver then has another port (``startResolver`` in moby 28's libnetwork/sandbox_dns_unix.go), but
-conntrack keeps the former one for a socket whose queries skip the daemon. nginx and HAProxy never close their
-socket, and each retry renews the entry.
+In each container, a DNAT rule forwards 127.0.0.11:53 to the resolver's real port. After such a restart, the
+resolver has another port (``startResolver`` in moby 28's libnetwork/sandbox_dns_unix.go), but the conntrack
+entry of an open socket keeps the old port. nginx and HAProxy never close their socket, and each retry renews
+the entry. This affects the queries that tulle does not redirect to its own DNS server.
 """
 
 import logging
@@ -22,7 +23,7 @@ log = logging.getLogger(__name__)
 
 
 class ResolverFlows:
-    """A service of ``runtime.Docker``."""
+    """Deletes those conntrack entries. ``runtime.Docker`` calls it, like each of its services."""
 
     def __init__(self, endpoints: Endpoints) -> None:
         self._endpoints = endpoints
@@ -43,6 +44,7 @@ class ResolverFlows:
         self._check.request()
 
     async def _forget(self) -> None:
+        # ``reference`` locates the network namespace, and is empty until the engine has reported it.
         for container in {endpoint.container for endpoint in self._endpoints if endpoint.container.reference}:
             try:
                 await netns_lookup.run_inside(container, _forget_stale_flows)

@@ -8,8 +8,9 @@ Their first process is the wait helper (``host/programs/wait.c``), which this mo
 3. The helper executes the command, which closes the connection. If that fails, it sends two bytes: the errno,
    and the step that failed. The daemon responds with ``_QUIT``.
 
-The proxy's API request for the start gets the ``Outcome`` (``expect``). If no request waits, the helper
-prints the error instead.
+If the start came through the proxy, its API request waits for the ``Outcome`` (``expect``), and the user gets
+an error as the response. If no request waits, the daemon appends the error to ``_QUIT``, and the helper
+prints it.
 """
 
 import asyncio
@@ -46,7 +47,8 @@ _MAX_CONNECTIONS = 16
 _GO, _QUIT = b"g", b"q"
 """The responses to the helper. It prints the text that follows ``_QUIT``."""
 _NOT_IN_PATH, _CANNOT_SEE, _NOT_EXECUTABLE, _CANNOT_START = b"psxe"
-"""The steps of starting a command that can fail, one byte each, as in wait.c."""
+"""The steps of starting a command that can fail, one byte each, as in wait.c: the search in $PATH; for a
+command with a slash, the tests that the file exists and that it is executable; and execve(2)."""
 
 
 class Outcome(NamedTuple):
@@ -60,15 +62,15 @@ Waiting = asyncio.Future[Outcome]
 
 
 class StartGate:
-    """``directory`` is mounted into containers; ``attach`` attaches one by its id."""
+    """Serves the gate. ``directory`` is mounted into containers; ``attach`` attaches a container by id."""
 
     def __init__(self, directory: Path, attach: Attach) -> None:
         self.directory = directory
         self._files = [str(directory / name) for name in (GATE, HELPER)]
         self._attach = attach
         self._expected: dict[str, list[Waiting]] = {}  # by container id: API requests that await a start
-        self._attaching: dict[str, asyncio.Task[None]] = {}
-        self._connections: Counter[str] = Counter()
+        self._attaching: dict[str, asyncio.Task[None]] = {}  # by container id: the running call of ``attach``
+        self._connections: Counter[str] = Counter()  # by container id: its open connections to the gate
         self._tasks = Tasks()
         self._listener: socket.socket | None = None
         self._accepting: asyncio.Task[None] | None = None
@@ -106,13 +108,13 @@ class StartGate:
     @contextmanager
     def expect(self, container_id: str) -> Iterator[Waiting]:
         """The result of the next start of a container. Enter this before the container is started."""
-        waiting: Waiting = asyncio.get_running_loop().create_future()
-        self._expected.setdefault(container_id, []).append(waiting)
+        outcome: Waiting = asyncio.get_running_loop().create_future()
+        self._expected.setdefault(container_id, []).append(outcome)
         try:
-            yield waiting
+            yield outcome
         finally:
-            waiting.cancel()
-            self._expected[container_id].remove(waiting)
+            outcome.cancel()
+            self._expected[container_id].remove(outcome)
             if not self._expected[container_id]:
                 del self._expected[container_id]
 
@@ -164,6 +166,7 @@ class StartGate:
             self._connections -= Counter([container_id])  # which drops a count of zero
 
     async def _attach_and_start(self, connection: socket.socket, container_id: str, command: str) -> None:
+        """The daemon's side of the three steps in the module's docstring."""
         loop = asyncio.get_running_loop()
         try:
             if not await self._attached(container_id, connection):
@@ -190,7 +193,7 @@ class StartGate:
         await loop.sock_sendall(connection, _QUIT + text)
 
     async def _attached(self, container_id: str, connection: socket.socket) -> bool:
-        """Attach the container; False if it exited meanwhile."""
+        """Attach the container; False if it exited meanwhile. Raises the errors of ``attach``."""
         task = self._attachment(container_id)
         gone = asyncio.ensure_future(_closed(connection))
         try:
@@ -200,7 +203,7 @@ class StartGate:
         if not task.done():
             task.cancel()
             return False
-        task.result()
+        task.result()  # raises if the task has failed
         return True
 
     def _attachment(self, container_id: str) -> asyncio.Task[None]:
@@ -221,10 +224,12 @@ class StartGate:
 
 
 def explained(error: int, failure: int, command: str) -> tuple[bool, str]:
-    """Whether the engine considers a command started, and the engine's message for why it could not run.
+    """Explain why a command cannot run, in the words that the engine would use without the helper.
 
-    Only an error before the container begins is a failure to start. The Docker command line derives the exit
-    status of ``docker run`` from these messages.
+    ``error`` is the errno, and ``failure`` the step that failed. Returns whether the engine would consider
+    the container started, and its message. It does if only execve(2) fails, because it looks for the
+    executable before the start. The Docker command line derives the exit status of ``docker run`` from these
+    messages.
     """
     reason = os.strerror(error).lower()
     if failure == _CANNOT_START:

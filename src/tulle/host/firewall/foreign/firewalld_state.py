@@ -39,10 +39,13 @@ class FirewalldState:
     async def differences(
         self, table: ProtectedTable | None, foreign: OtherFirewalls, config: FirewallConfig, has_peers: bool
     ) -> list[Difference]:
-        """The settings that firewalld lacks. ``table``: its table if that is protected, and otherwise None.
+        """The settings that firewalld lacks.
+
+        ``table``: firewalld's table; None if that is unprotected, or does not exist. ``has_peers``: this host
+        is connected to other hosts.
 
         The result is empty if firewalld's API is unreachable. The caller then reports firewalld's chains like
-        any other firewall's. ``has_peers``: this host is connected to other hosts.
+        any other firewall's.
         """
         self._is_protected = table is not None
         is_unprotected = table is None and await asyncio.to_thread(nft.exists, "firewalld")
@@ -61,15 +64,18 @@ class FirewalldState:
                 log.debug("%s", error)
                 self.settings = None
                 return []
-            if (await asyncio.to_thread(protected_tables.read_all)).get(firewalld.TABLE) != table:
+            current_tables = await asyncio.to_thread(protected_tables.read_all)
+            if current_tables.get(firewalld.TABLE) != table:
                 return []  # firewalld was reloading; that change causes another comparison
+        # ``obstacle``: why tulle must leave the closed mesh port to the administrator; otherwise "".
         changes, obstacle = firewalld.plan(self.settings, table, config)
 
         async def apply() -> None:
-            self.settings = None
+            self.settings = None  # so that they are read again
             await asyncio.to_thread(firewalld_api.apply, changes)
 
         async def refuse() -> None:
+            """A repair that always fails, with the commands that the administrator must run."""
             ports = port_options(config.port)
             raise UserError(
                 f"{obstacle}, so you choose who may connect; with the zone of the other hosts, run"
@@ -77,7 +83,7 @@ class FirewalldState:
             )
 
         found = []
-        if changes:
+        if changes:  # ``expected``: this happens in normal operation, so the repair is not counted or logged
             found.append(Difference("firewall", "firewalld's settings", "lacked tulle", apply, expected=True))
         if obstacle and not has_peers:  # with connected peers, firewalld evidently accepts other hosts
             found.append(Difference("firewall", "firewalld's rule for tulle's ports", "is missing", refuse))
@@ -111,4 +117,5 @@ class FirewalldState:
 
 
 def port_options(port: int) -> str:
+    """The options of `firewall-cmd` that open all of tulle's ports, for the mesh port ``port``."""
     return f"--add-port={port}/tcp --add-port={port}-{port + 1}/udp"

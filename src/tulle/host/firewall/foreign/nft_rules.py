@@ -2,6 +2,9 @@
 
 This is the first step in reading other firewalls; ``nft_conditions`` then decodes the expressions. The
 numbers are from linux/nf_tables.h.
+
+A rule that iptables has written can contain iptables' extensions (xtables, ``XT_*``). They appear as
+expressions with the names "match" and "target".
 """
 
 from dataclasses import dataclass
@@ -37,6 +40,7 @@ class Rule:
 
     @property
     def target(self) -> str:
+        """The chain of its jump or goto; "" for any other verdict. This is not an iptables target."""
         return self.verdict()[1]
 
     @property
@@ -44,11 +48,12 @@ class Rule:
         return self.verdict()[0] is Verdict.DROP
 
     def verdict(self) -> tuple[Verdict, str]:
-        """Its verdict, and the chain of a jump."""
-        name, data = next((each for each in reversed(self.expressions) if each[0] != "counter"), ("", b""))
-        if name == "target":
+        """Its verdict, and the chain of a jump or goto. ``Verdict.NONE``: another action, or none."""
+        last_first = ((name, data) for name, data in reversed(self.expressions) if name != "counter")
+        name, data = next(last_first, ("", b""))
+        if name == "target":  # of iptables, such as `-j REJECT`
             return XT_TARGETS.get(text_of(part_of(data, XT_NAME)), Verdict.NONE), ""
-        if name == "immediate":
+        if name == "immediate":  # the expression for nftables' own verdicts, such as accept and jump
             return verdict_of(part_of(data, _IMMEDIATE_DATA))
         return _STATEMENTS.get(name, Verdict.NONE), ""
 

@@ -2,6 +2,13 @@
 default network and the isolated networks.
 
 The *default network* is named by ``--plugin-name``, and exists in every engine.
+
+The engine may remove a network without telling the driver. But a network that the engine does not list may
+also be in its creation or removal. So the record of an unlisted network is dropped:
+
+- immediately, if the network is in ``_maybe_removed``: its record is from before this daemon's start, or the
+  engine had listed it before the connection to the engine was interrupted.
+- otherwise, when the network has been unlisted for ``UNLISTED_TIMEOUT``.
 """
 
 from collections.abc import Callable
@@ -30,7 +37,8 @@ UNLISTED_TIMEOUT = 60.0
 class NetworkReconciler:
     """Runs one such pass whenever the plugin asks, and returns when the next is due.
 
-    ``driver`` is the ``--plugin-name``. ``isolated`` is None without IPAM.
+    ``driver`` is the ``--plugin-name``. ``as_record`` builds the driver's record from the engine's listing.
+    ``isolated`` is None without IPAM.
     """
 
     def __init__(
@@ -44,10 +52,11 @@ class NetworkReconciler:
         self._engine, self._records, self._driver = engine, records, driver
         self._as_record, self._isolated = as_record, isolated
         self.status = isolated.status if isolated is not None else NetworkStatus()
+        """Its ``attempt`` runs the work for one network, with backoff, and reports a failure as a problem."""
         self.listed: list[ListedNetwork] = []
         """The engine's tulle networks in the last pass."""
         self._maybe_removed = records.idents()
-        """The networks that the engine may have removed without telling the driver."""
+        """The networks whose records the next pass drops if the engine does not list them."""
         self._listed_ids: set[str] = set()
         """The IDs of all networks in the last pass, of any driver."""
         self._ever_listed: set[str] = set()
@@ -62,13 +71,18 @@ class NetworkReconciler:
         self._maybe_removed |= self._ever_listed
 
     async def reconcile(self, default_subnet: IPv4Network | None) -> float | None:
-        """One pass. Returns the seconds until the next. Raises UserError if the engine fails as a whole."""
-        self._records.just_removed.clear()  # collects the removals that overtake this listing
+        """One pass. Returns the seconds until the next; None if there is nothing to retry.
+
+        ``default_subnet``: the default network's; None: that network is not created. Raises UserError if the
+        engine fails as a whole.
+        """
+        # A network that is removed from now on may still be in the listing, and must not be recorded again.
+        self._records.just_removed.clear()
         networks = await list_networks(self._engine)
         self.listed = [network for network in networks if network.driver in driver_names(self._driver)]
         if (listed_ids := {network.id for network in networks}) != self._listed_ids:
             self._listed_ids = listed_ids
-            self.status.retry_now()
+            self.status.retry_now()  # a network has come or gone, which may have ended a conflict
         await self._update_records()
         if default_subnet is not None:
             await self._ensure_default_network(default_subnet)
@@ -89,7 +103,10 @@ class NetworkReconciler:
                 await self.status.attempt(network.id, partial(self._adopt, network), describe)
 
     async def _adopt(self, network: ListedNetwork) -> None:
-        """Record a network again after our state was lost."""
+        """Record a network again after our state was lost.
+
+        If there can be isolated networks, the record says that it is unknown which tulle network this is.
+        """
         record = self._as_record(network)
         self._records.add(record if self._isolated is None else record.as_unknown())
 
@@ -108,9 +125,9 @@ class NetworkReconciler:
         # Docker before 25 accepts two of one name that are created at the same time, and lists them in any
         # order. Since 25, moby's ``Controller.NewNetwork`` locks the name.
         # Keep the first: preferably a network that has had containers.
-        existing.sort(key=lambda network: (network.id not in self._records.joined, network.id))
+        have_had_containers = self._records.joined
+        existing.sort(key=lambda network: (network.id not in have_had_containers, network.id))
         for duplicate in existing[1:]:
             remove = partial(remove_network, self._engine, duplicate.id)
-            await self.status.attempt(
-                duplicate.id, remove, partial(duplicate_network, duplicate), REPORT_DELAY
-            )
+            describe_duplicate = partial(duplicate_network, duplicate)
+            await self.status.attempt(duplicate.id, remove, describe_duplicate, report_delay=REPORT_DELAY)
