@@ -24,9 +24,12 @@ def kernel_plan(
     ``mark`` is a hash of the password, by which a later daemon notices that the password has changed.
     """
     resolver, mac, api = own_resolver(options), bridge_mac(name), options.http_addr
-    gateway = None if resolver is None else Gateway(options.bridge, mac, resolver, options.ipalloc_range)
+    # The DNS server's address is also the containers' default gateway.
+    gateway = (
+        None if resolver is None else Gateway(options.bridge, mac, resolver, inside=options.ipalloc_range)
+    )
     return Plan(
-        bridge=BridgeConfig(options.bridge, mac, options.mtu, resolver, options.kubernetes),
+        bridge=BridgeConfig(options.bridge, mac, options.mtu, resolver, has_pods=options.kubernetes),
         firewall=FirewallConfig(
             options.bridge,
             options.port,
@@ -39,6 +42,7 @@ def kernel_plan(
             api_port=api.port if isinstance(api, TcpAddress) and not api.local_only else None,
             has_host_access=not options.no_host_access and options.ipalloc_range is not None,
             mtu=options.mtu,
+            # With either of these values, the DNS server serves any client at the resolver's address.
             has_public_dns=str(options.dns_listen_address) in ("0.0.0.0:53", f"{resolver}:53"),
         ),
         veth=VethConfig(

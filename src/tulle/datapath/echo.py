@@ -8,7 +8,6 @@ receive it. If the daemon was suspended or had no CPU time, its deadlines pass a
 ``EchoMonitor`` too, for probes that the other daemon answers.
 """
 
-import math
 import struct
 
 import msgspec
@@ -103,7 +102,7 @@ class EchoMonitor:
         self.healthy = False
         self.small_passes = False
         """The path is not healthy, but small frames are answered: only the size is the obstacle."""
-        self._times, self._loss = ReplyTimes(), LossRate()
+        self._times, self._loss = ReplyTimes(), LossRate()  # moving averages; ``_times`` yields the timeout
 
         # When to probe.
         self.next_probe = now  # ``_next_regular``, or earlier if a reply is missing
@@ -153,10 +152,10 @@ class EchoMonitor:
         else:
             sizes = [_FULL_SIZE, _SMALL_SIZE]
         self._quick_retries = max(0, self._quick_retries - 1)
-        asked = [self._send(full, now) for full in sizes]
+        probes = [self._send(full, now) for full in sizes]
         self._probed_at = now
         self.next_probe = self._schedule(now)
-        return asked
+        return probes
 
     def answered(self, sequence: int, now: float) -> None:
         """A reply has arrived, in time or late."""
@@ -183,7 +182,8 @@ class EchoMonitor:
 
     def _measure(self, probe: _Probe, was_counted_lost: bool, now: float) -> None:
         """Update the round-trip time, the timeouts and the loss rate with the reply to a full-size probe."""
-        age = min(now - self._answered_at, 2 * self._interval)  # weights the reply in the moving averages
+        # The longer ago the previous reply was, the more this one weighs in the moving averages.
+        age = min(now - self._answered_at, 2 * self._interval)
         self._answered_at = now
         is_daemon_on_time = now <= self.next_probe + _MAX_DELAY  # or else the reply may have waited for us
         self._times.add(now - probe.sent, age, is_exact=is_daemon_on_time)
@@ -192,6 +192,7 @@ class EchoMonitor:
                 other.expires_at = max(other.expires_at, other.sent + self.timeout())
         if self.healthy:
             self._loss.add(lost=False, age=age)
+        # The losses before this reply were no outage, so they stay counted. A late reply undoes its own loss.
         self._loss.confirm(was_counted_lost=was_counted_lost)
 
     def asked_again(self, sequence: int, now: float) -> None:
@@ -285,9 +286,10 @@ class EchoMonitor:
     def _next_check(self) -> float:
         """The regular time of the next probe, or earlier, when a reply becomes overdue."""
         due = (probe.expires_at for probe in self._waiting.values() if probe.full)
-        return min(self._next_regular, *due, math.inf)
+        return min([self._next_regular, *due])
 
     def _send(self, full: bool, now: float) -> tuple[int, bool]:
+        """Number a new probe, and start its timeout. The caller of ``due_probes`` does the actual sending."""
         self._sequence += 1
         if not self.healthy:
             self._outage_end = self._sequence
@@ -311,7 +313,7 @@ class EchoMonitor:
             del self._expired[number]
         if self.healthy and self._consecutive_losses >= LOST_AFTER:
             self.healthy = False
-            self._loss.forget_outage()
+            self._loss.forget_outage()  # undoes the losses since the last reply
 
     def _extend_timeouts(self, now: float) -> None:
         """This daemon was delayed and may have missed replies, so the open probes get more time.

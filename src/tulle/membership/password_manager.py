@@ -6,6 +6,14 @@ is encrypted once for each member, as that member's *share* (``password_encrypti
 - A host that was admitted later has no share in the gossiped statement. It uses the share in its admission,
   or else asks a member for one.
 - A revoked host may know every published password. The members then replace the password with a random one.
+
+Members are identified by their public keys; ``store.own.public`` is this host's. ``store.view`` is the
+membership that follows from all statements:
+
+    view.present        the keys of the members that have not left, and were not removed
+    view.keys           these keys by peer ID
+    view.sets.revoked   the keys of the revoked hosts
+    view.password       the gossiped password. Its ``content`` is encrypted, and has a random ID, ``ident``
 """
 
 import math
@@ -51,6 +59,7 @@ class PasswordManager:
         self._name = name
         self._unknown_password = store.rng.randbytes(32)  # random, so that no other host can prove it
         self._given = given or self._unknown_password
+        # Encrypts and decrypts gossiped passwords, and holds the keys that this host has for them.
         self._passwords = Passwords(store.own, store.rng, restored_password_keys(records))
         self._ask_at = self._replace_at = math.inf  # when to request, and to replace, the password
         self._tries = 0  # a counter by which ``password_for`` alternates between two passwords
@@ -93,6 +102,7 @@ class PasswordManager:
         view = self._store.view
         latest = view.password.generation if view.password is not None else 0
         # The generation is the statement's version too, so it must also exceed this host's last version.
+        # A password statement has an empty slot, so each replaces its signer's previous one.
         own_statement = StatementId(kind=PASSWORD, signer=self._store.own.public, slot=b"")
         generation = max(latest + 1, self._store.next_version(own_statement))
         made = self._passwords.make(password, min(generation, MAX_VERSION), view.present, view.sets)
@@ -151,7 +161,7 @@ class PasswordManager:
         elif isinstance(message, requests.Reply) and view.password is not None:
             content = view.password.content
             if content.ident == message.ident and self._store_key(content, message.share):
-                self._store.changed()
+                self._store.changed()  # discards the cached view
 
     def _find_key(self, content: Password) -> bool:
         """Take the password's key from this host's admissions, if it is missing. Returns whether this host
@@ -159,6 +169,7 @@ class PasswordManager:
         if self._passwords.read(content) is not None:
             return True
         own = self._store.own.public
+        # The slot of an admission is the admitted key.
         admissions = (read(signed, Admission) for signed in self._store.of(ADMISSION) if signed.slot == own)
         shares = (admission.password_share for admission in admissions if admission is not None)
         return any(self._store_key(content, share) for share in shares if share)

@@ -94,8 +94,8 @@ class ConnectionAttrs(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=T
     def degraded(self) -> bool:
         """Whether a better transport should be in use. Unusable transports are ignored."""
         better = list(takewhile(lambda attempt: attempt.state != "in use", self.transports))
-        in_use = len(better) < len(self.transports)
-        is_best_possible = in_use and all(attempt.state == "unusable" for attempt in better)
+        is_any_in_use = len(better) < len(self.transports)
+        is_best_possible = is_any_in_use and all(attempt.state == "unusable" for attempt in better)
         return bool(self.reason) and not is_best_possible
 
 
@@ -370,7 +370,9 @@ class HostReport(_Shape, frozen=True, kw_only=True):
 
     name: str
     nick_name: str
-    role: str  # "permanent", "ephemeral", "keyless" or "expelled"
+    role: str
+    """Its membership: "permanent", "ephemeral", "expelled" or "keyless". A host is keyless if the cluster is
+    unauthenticated, if it runs Weave Net, or if it was removed."""
     state: str
     """Whether frames reach it: "connecting", "up", "suspect", "no daemon", "hung", "failed" or "left"."""
     connected: bool  # gossip reaches it
@@ -402,10 +404,10 @@ class ProblemReport(_Shape, frozen=True, kw_only=True):
     code: str
     severity: str
     text: str  # its line in ``status``
-    facts: str
+    facts: str  # what is wrong
     remedy: str
-    hosts: list[str] = field(default_factory=list)
-    topic: str = ""
+    hosts: list[str] = field(default_factory=list)  # the peer IDs of the hosts that it is about
+    topic: str = ""  # if set, problems with the same code and topic are one problem in different words
     cause: int | None = None  # the index, in the same list, of the problem from which it follows
 
 
@@ -467,7 +469,7 @@ class Report(_Shape, frozen=True, kw_only=True):
     docker: DockerReport | None = None
     pid: int = 0
     mtu: int = field(name="MTU", default=0)
-    container_ipv6: str = field(name="ContainerIPv6", default="always")
+    container_ipv6: str = field(name="ContainerIPv6", default="always")  # or "on-request"
     listen_host: str = ""
     started: str = ""
     kubernetes: bool = False

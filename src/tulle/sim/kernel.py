@@ -133,7 +133,7 @@ class Kernel:
         return destination if self._network.tunnels_pass(source, destination) else None
 
     def accepts(self, source: ShortId, neighbour: HopId) -> bool:
-        """Whether broadcasts of this source are accepted from this neighbour now."""
+        """Whether the broadcasts that the host ``source`` has sent are accepted from this neighbour now."""
         return self.tables.accepts(source, neighbour, self._network.clock.mono)
 
     def arrived(self, packet: Packet, source: str) -> None:
@@ -141,7 +141,7 @@ class Kernel:
         if not self.alive or (source != BY_SLEEVE and source not in self.senders):
             return
         frame = packet.frame
-        if frame.dst != self.tables.self_id:  # relay it, unless it has used up its hops
+        if frame.dst != self.tables.self_id:  # relay it; ``hops`` is how many more relays it may pass
             if frame.delivery is Delivery.ROUTED and packet.hops:
                 self._forward(Packet(frame, packet.hops - 1, packet.secret))
         elif packet.secret is not None:  # encrypted end to end, and only the daemon has the key
@@ -155,12 +155,17 @@ class Kernel:
             else:
                 self.ping_replies[frame.src] += 1
         elif frame.ethertype == ECHO_ETHERTYPE and _is_request(frame.payload):
-            has_passed_a_relay = packet.hops < HOPS
+            has_passed_a_relay = packet.hops < HOPS  # it counts down from ``HOPS``
             self._answer(frame, source, may_use_routes=has_passed_a_relay or source == BY_SLEEVE)
         elif self.tap is not None:  # a control frame: the daemon also learns which neighbour sent it
             sender = self._in_tables(source)
             arrived = ControlFrame(
-                frame.dst, frame.src, frame.ethertype, frame.payload, sender, frame.delivery
+                frame.dst,
+                frame.src,
+                frame.ethertype,
+                frame.payload,
+                remote_ip=sender,
+                delivery=frame.delivery,
             )
             self.tap.frame(arrived.encode())
 
@@ -172,14 +177,15 @@ class Kernel:
         """
         magic, _ = _ECHO_HEAD.unpack_from(request.payload)
         payload = _ECHO_HEAD.pack(magic, _ANSWER) + request.payload[_ECHO_HEAD.size :]
-        src = ShortId(self.tables.self_id or 0)
+        own_id = ShortId(self.tables.self_id or 0)
         hop = self.tables.direct.get(request.src)
         direct = hop is not None and hop.remote_ip == source
         if direct or may_use_routes:
             delivery = Delivery.DIRECT if direct else Delivery.ROUTED
-            self._forward(
-                Packet(ControlFrame(request.src, src, request.ethertype, payload, delivery=delivery))
+            reply = ControlFrame(
+                dst=request.src, src=own_id, ethertype=request.ethertype, payload=payload, delivery=delivery
             )
+            self._forward(Packet(reply))
 
     def _forward(self, packet: Packet) -> None:
         table = self.tables.routes if packet.frame.delivery is Delivery.ROUTED else self.tables.direct

@@ -68,10 +68,10 @@ class Settings:
 
 
 def lost(data: bytes, wanted: re.Pattern[str]) -> str:
-    """If a line matches ``wanted`` (``PASSWORD`` or ``PEERS``) and the file has problems, the likely cause.
+    """The likely reason why a user's attempt to set ``wanted`` (``PASSWORD`` or ``PEERS``) has no effect.
 
-    Callers use it for a setting that has no effect. The result is a problem in a matching line, or else the
-    file's first problem; "" if no line matches, or there is no problem.
+    The result is a problem in a matching line, or else the file's first problem. It is "" if no line matches,
+    or if the file has no problem.
     """
     tried = _lines_with(data, wanted)
     if not (tried and (problems := read_settings(data).problems)):
@@ -104,17 +104,17 @@ def read_settings(data: bytes) -> Settings:
             settings.problems.append(_problem_of_ignored_line(line, entry.text))
             continue
         try:
-            key, text = entry.name.decode(), entry.value.decode()
+            key, value = entry.name.decode(), entry.value.decode()
         except UnicodeDecodeError:
             readable = False
-            problem = "it is not UTF-8 text, so systemd ignores the whole file; save it as UTF-8"
-            settings.problems.append(Problem(line, problem))
+            text = "it is not UTF-8 text, so systemd ignores the whole file; save it as UTF-8"
+            settings.problems.append(Problem(line, text))
             continue
         earlier_value = settings.variables.get(key, "")
-        if found := _problem_of_assignment(entry, key, text, earlier_value):
-            settings.problems.append(found)
+        if problem := _problem_of_assignment(entry, key, value, earlier_value):
+            settings.problems.append(problem)
         if not _why_ignored(key):
-            settings.variables[key] = text
+            settings.variables[key] = value
     if not readable:  # systemd ignores the whole file
         settings.variables.clear()
     return settings
@@ -122,11 +122,12 @@ def read_settings(data: bytes) -> Settings:
 
 def _problem_of_assignment(entry: Assignment, key: str, value: str, earlier_value: str) -> Problem | None:
     """The most important problem with ``key=value``. ``earlier_value``: from an earlier line, or ""."""
-    # Only a known name is shown: another word may be a password.
+    # ``entry.problem`` is the parser's finding about the value. Only a known name is shown with it, because
+    # another word may be a password.
     value_problem = f"{key}: {entry.problem}" if entry.problem and key in KNOWN else entry.problem
     if entry.swallows_next and not value_problem:
         value_problem = f"the value of {key} continues with the next setting; a quotation mark is missing"
-    if text := _why_ignored(key) or value_problem or _why_unexpected(key, value):
+    if text := _why_ignored(key) or value_problem or _why_mistyped(key, value):
         return Problem(entry.line, text)
     if earlier_value not in ("", value):
         return Problem(
@@ -156,13 +157,13 @@ def _why_ignored(key: str) -> str:
     return ""
 
 
-def _why_unexpected(key: str, value: str) -> str:
-    """Why a variable does not have the effect that its author expects; "" if it does."""
+def _why_mistyped(key: str, value: str) -> str:
+    """A stray character in the value, or a misspelt name; "" if there is neither."""
     if _CONTROL.search(value):
         return f"the value of {key} has a control character; if this is a line end of Windows, remove it"
     if INVISIBLE.search(value):
         return f"the value of {key} has an invisible character, such as a non-breaking space; type it again"
-    if value[:1] in _CURLY_QUOTES and value:
+    if value and value[0] in _CURLY_QUOTES:
         return f"{key} begins with a curly quotation mark, which is part of the value; use \" or '"
     return "" if key in KNOWN or is_of_later_version(key) else _misspelt(key)
 
@@ -187,7 +188,7 @@ def is_of_later_version(key: str) -> bool:
     if _OWN_NAME.match(key) is None or _CREDENTIAL.search(key):
         return False
     known = [name.removeprefix("TULLE_") for name in KNOWN]
-    return not difflib.get_close_matches(key.removeprefix("TULLE_"), known, 1, 0.8)
+    return not difflib.get_close_matches(key.removeprefix("TULLE_"), known, n=1, cutoff=0.8)
 
 
 def _unknown_option(line: int, key: str) -> Problem:
@@ -200,12 +201,12 @@ def _misspelt(key: str) -> str:
     """What is wrong with an unknown variable; "" if it is probably meant for a library, like HTTP_PROXY."""
     upper = key.upper()
     prefix, _, rest = upper.partition("_")
-    has_prefix = bool(difflib.get_close_matches(prefix, ("TULLE", "WEAVE"), 1, 0.8))
+    has_prefix = bool(difflib.get_close_matches(prefix, ("TULLE", "WEAVE"), n=1, cutoff=0.8))
     meant = f"TULLE_{rest if has_prefix else upper}"
     seems_meant_for_tulle = has_prefix or meant in KNOWN or "PASS" in upper or "TULLE" in upper
     if upper in _STANDARD or not seems_meant_for_tulle:
         return ""
-    close = difflib.get_close_matches(meant, KNOWN, 1, 0.3)
+    close = difflib.get_close_matches(meant, KNOWN, n=1, cutoff=0.3)
     return f"there is no setting {key}" + (f"; did you mean {close[0]}?" if close else "")
 
 

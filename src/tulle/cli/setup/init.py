@@ -54,7 +54,7 @@ def init(
     if unauthenticated and password_file is not None:
         raise click.UsageError("give either a password or --unauthenticated, not both")
     service.need_root("init")
-    service.adopt_settings(session)
+    service.adopt_settings(session)  # use the service's socket and state directory
     is_done = if_needed and session.client.is_running()  # then only check that nothing differs
     with text_output(as_json):
         if is_done:
@@ -92,12 +92,12 @@ def _start(
         )
     if safeguards.is_encrypted(session.state_dir):  # a marker that outlives a lost state file
         raise UserError(service.lost_state(session.state_dir))
-    if service.manages(session):
+    if service.manages(session):  # the daemon will run as a systemd service, with that service's settings
         _check_settings()
     refuse_beside_weave_net()
     variables = service_settings.effective_variables() if service.manages(session) else os.environ
     if shared["mtu"] is None and "mtu" not in current_options(variables):
-        shared = {**shared, "mtu": lower_mtu()}
+        shared = {**shared, "mtu": lower_mtu()}  # fits the default routes; None if there are none
     if unauthenticated:
         new_host.require_no_credentials(session)
         new_host.start(ctx, shared, unauthenticated=True)

@@ -2,8 +2,9 @@
 
 The allowed addresses of each host-side veth are written before the veth is up.
 
-A container on the shared network must also not use the *owned* addresses, which other containers have on any
-host. The kernel gets these in blocks: each is a bitmap of 256 addresses, keyed by its first address.
+On the shared network, the check is weaker: a container may use any address except the *owned* addresses
+that other containers have, on any host. The kernel gets these in blocks: each is a bitmap of 256 addresses,
+keyed by its first address.
 """
 
 import asyncio
@@ -23,7 +24,7 @@ class AntiSpoofing:
     """Sets the kernel's checks (``host.maps.anti_spoofing``) at the host-side veths."""
 
     def __init__(self, path: Callable[[], DataPath], endpoints: Endpoints) -> None:
-        """``path`` returns the current data path."""
+        """``path`` returns the current data path. Only a ``KernelPath`` has eBPF, and so these checks."""
         self._path = path
         self._endpoints = endpoints
 
@@ -37,7 +38,7 @@ class AntiSpoofing:
         if isinstance(path, KernelPath):
             try:
                 path.veth_programs.install(endpoint.index)
-                self._permit(path, endpoint, (endpoint,))
+                self._permit(path, endpoint, addresses_of=(endpoint,))
             except OSError as error:
                 if network.isolated:
                     raise
@@ -67,20 +68,20 @@ class AntiSpoofing:
         }
         for endpoint in on_shared.values():
             try:
-                self._permit(path, endpoint, tuple(on_shared.values()))
+                self._permit(path, endpoint, addresses_of=tuple(on_shared.values()))
             except OSError as error:
                 report_unprotected(endpoint, error, work="own addresses")
             else:
                 failures.resolved("own addresses", of=endpoint.veth)
 
     @staticmethod
-    def _permit(path: KernelPath, endpoint: Endpoint, owners: tuple[Endpoint, ...]) -> None:
-        """Allow the addresses of all ``owners`` at the host-side veth of one of them."""
-        addresses = [address.ip for owner in owners for address in owner.addresses]
+    def _permit(path: KernelPath, endpoint: Endpoint, addresses_of: tuple[Endpoint, ...]) -> None:
+        """At the host-side veth of ``endpoint``, allow the addresses of all endpoints in ``addresses_of``."""
+        addresses = [address.ip for each in addresses_of for address in each.addresses]
         path.container_maps.guard.protect(endpoint.index, endpoint.mac, endpoint.network.range, addresses)
 
     async def forget_veths(self) -> None:
-        """Remove host-side veths that no longer exist from the kernel's checks."""
+        """Remove host-side veths that no longer exist from the maps of anti-spoofing and of allow rules."""
         path = self._path()
         if isinstance(path, KernelPath):
             # Read the checks before the interfaces. Otherwise, a veth that is created in between would be in

@@ -17,7 +17,10 @@ class LocalNeeds:
     """The state of each network in one runtime. ``keep`` saves a record soon.
 
     A network is *needed* while it has containers in the runtime. Afterwards it is *vacated*, until a user
-    removes it from the runtime. A network is *pruned* if a host has removed it only because it seemed unused.
+    removes it from the runtime. So ``had_containers`` is still true when ``compose down`` removes it.
+
+    A network is *live* while it exists in the cluster, and *pruned* if a host has removed it only because it
+    seemed unused.
     """
 
     def __init__(
@@ -52,7 +55,10 @@ class LocalNeeds:
             self.forget(network_id)
 
     def update(self, network_ids: Iterable[str]) -> None:
-        """Set the networks of all the runtime's containers, and restore those that a prune has removed."""
+        """Set the networks of all the runtime's containers, and restore those that a prune has removed.
+
+        The other known networks become vacated, or are forgotten if they are no longer live.
+        """
         channel = self._networks.channel
         vacated = dict.fromkeys(self._states.keys() & channel.live.keys(), _VACATED)
         needed = dict.fromkeys(filter(channel.live_or_pruned, network_ids), _NEEDED)
@@ -65,9 +71,10 @@ class LocalNeeds:
         self._networks.advertise_needed(self._kind, self.needed)
 
     def _replace(self, states: dict[str, bytes]) -> None:
+        # The symmetric difference has the networks that were added, removed, or have another state.
         changed = {network_id for network_id, _ in states.items() ^ self._states.items()}
         self._states = states
         for network_id in changed:
-            self._keep(Save(self._kind, network_id, states.get(network_id)))
+            self._keep(Save(self._kind, network_id, states.get(network_id)))  # None deletes the record
         if changed:
             self.advertise()

@@ -1,7 +1,8 @@
 """Completes a provisional record of the cluster's options (``inherited_options``) from a neighbour.
 
-Until then, this host opens no published ports, because its cluster may have *limits* for them. Options do not
-change while the daemon runs, so if the learned values differ, the daemon restarts within its process.
+Until then, this host opens no published ports, because its cluster may have *limits* for them: the ports and
+addresses on which a host may open them. Options do not change while the daemon runs, so if the learned values
+differ, the daemon restarts within its process. A host's "peers" are here the targets that a user has set.
 
 The hosts of a new cluster may all list each other as peers. Each of them then waits for the others' limits.
 So a host whose peers were all down at its first start concludes that there are no limits if both hold:
@@ -43,9 +44,9 @@ class LateInheritance:
 
     def __init__(self, core: Core, open_ports: Callable[[], None]) -> None:
         self._core, self._open_ports = core, open_ports
-        self._missing = what_is_missing(core.records)
+        self._missing = what_is_missing(core.records)  # None: the record is complete
         self.check = Check("the options of the cluster", self._inherit)
-        self.problem: Problem | None = None
+        self.problem: Problem | None = None  # a neighbour has options that this version does not understand
 
     async def run(self) -> None:
         if self._missing is not None:
@@ -73,35 +74,36 @@ class LateInheritance:
         """The options of the cluster; empty for a new cluster, and None if they are not known yet."""
         mesh, problem = self._core.runner.node.mesh, None
         # Evaluated before the requests below: a neighbour that connects meanwhile has not been asked.
-        is_new_cluster = self._missing is Missing.LIMITS_IF_ANY and (
+        were_all_peers_down = self._missing is Missing.LIMITS_IF_ANY  # at this host's first start
+        may_be_new_cluster = were_all_peers_down and (
             self._reaches_all_peers() or self._has_founded_cluster()
         )
-        to_ask: dict[PeerName, dict[str, str]] = {}
+        to_ask: dict[PeerName, dict[str, str]] = {}  # the neighbours whose handshake lacks the limits
         for link in mesh.links():
             try:
                 if link.peer is None or (announced := options_in(link.cluster_options)) is None:
-                    continue
-                check(announced)
+                    continue  # still in its handshake, or a Weave Net peer
+                check(announced)  # raises for a value that this version does not understand
             except UserError as error:
                 problem = _not_understood(link.nickname, error)
                 continue
             if announced.get(KNOWS_LIMITS) == "true":
                 return announced
             is_waiting_too = announced.get(KNOWS_LIMITS) == "false"  # the key may also be missing
-            is_new_cluster = is_new_cluster and is_waiting_too
+            may_be_new_cluster = may_be_new_cluster and is_waiting_too
             to_ask[link.peer] = announced
         self.problem = problem
         # A handshake has the state at the time of connecting, so ask what these neighbours know by now.
         limits = await limits_of(list(to_ask)[:MAX_ASKED], self._core.runner.node, self._core.rpc)
-        for peer, text in limits.items():
-            announced = to_ask[peer] | ({"published_addresses": text} if text else {})
+        for peer, subnets in limits.items():  # only those that know; "" means that there is no limit
+            announced = to_ask[peer] | ({"published_addresses": subnets} if subnets else {})
             try:
                 check(announced)
             except UserError as error:
                 self.problem = _not_understood(mesh.nickname(peer), error)
             else:
                 return announced
-        return {} if is_new_cluster and self.problem is None else None
+        return {} if may_be_new_cluster and self.problem is None else None
 
     def _has_founded_cluster(self) -> bool:
         """Whether this host and some of its neighbours have created the IPAM ring among themselves."""

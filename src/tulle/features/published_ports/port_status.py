@@ -1,4 +1,8 @@
-"""Decides which parts of a published port are open on this host, and why the others are not."""
+"""Decides which parts of a published port are open on this host, and why the others are not.
+
+A ``Port`` is one port or a range of ports, with a protocol. A *gap* is a part of it that is not open here. A
+``Service`` is the group of containers to which it forwards, and its ``targets`` are the backends.
+"""
 
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
@@ -44,7 +48,7 @@ class Obstacle(msgspec.Struct, frozen=True):
 
 
 class OpenPorts(msgspec.Struct, frozen=True):
-    """The ports that others may publish on this host: ``allowed`` ranges, except tulle's ``own`` ports.
+    """The ports that the cluster may publish on this host: ``allowed`` ranges, except tulle's ``own`` ports.
 
     ``addresses``: the subnets in which they open, besides loopback; without any, on all addresses.
     """
@@ -55,7 +59,8 @@ class OpenPorts(msgspec.Struct, frozen=True):
 
     def closed(self) -> list[range]:
         """The numbers that this host does not open."""
-        forbidden = parts_outside(Port("", 1, MAX_PORT), self.allowed)
+        all_ports = Port(protocol="", number=1, size=MAX_PORT)
+        forbidden = parts_outside(all_ports, self.allowed)
         return [*(part.numbers for part in forbidden), *(range(own, own + 1) for own in self.own)]
 
     def has_address(self, text: str) -> bool:
@@ -90,11 +95,8 @@ def gaps_of(
     ``closed``: the numbers that this host never opens. ``taken``: the process that uses each local port.
     ``rivals``: the overlapping published ports that take precedence, each with the name that it forwards to.
     """
-    gaps = {
-        gap: Obstacle(Cause.CLOSED)
-        for gap in closed
-        if gap.start < port.numbers.stop and port.number < gap.stop
-    }
+    overlapping = (gap for gap in closed if gap.start < port.numbers.stop and port.number < gap.stop)
+    gaps = {gap: Obstacle(Cause.CLOSED) for gap in overlapping}
     if port.size > 1:
         for other in sorted(filter(port.overlaps, taken)):
             gaps.setdefault(other.numbers, Obstacle(Cause.PARTLY_IN_USE, (other, taken[other])))
@@ -119,12 +121,12 @@ def status_of(
     parts = parts_outside(port, gaps)
     # A covered gap is harmless, because another port of the same name serves it.
     harmful = [obstacle for obstacle in gaps.values() if obstacle.cause is not Cause.COVERED]
-    if not parts:
-        return PortStatus(port, service, harmful[0] if harmful else Obstacle(Cause.COVERED))
+    if not parts:  # report the first cause; ``gaps_of`` lists closed numbers, then used ones, then rivals
+        return PortStatus(port, service, problem=harmful[0] if harmful else Obstacle(Cause.COVERED))
     if unserved is not None:
-        return PortStatus(port, service, Obstacle(unserved))
+        return PortStatus(port, service, problem=Obstacle(unserved))
     versions = tuple(version for version in port.ip_versions if reachable_over(version, service.targets))
     if not versions:
-        return PortStatus(port, service, Obstacle(Cause.NO_IPV6))
+        return PortStatus(port, service, problem=Obstacle(Cause.NO_IPV6))
     reason_for_gaps = harmful[-1] if harmful else None
     return PortStatus(port, service, parts=tuple(parts), gaps=reason_for_gaps, ip_versions=versions)

@@ -2,6 +2,9 @@
 
 The result for each is ``AtContainer``, ``AtHost`` or ``NotFound``. Some methods may return a finished
 ``Trace`` instead, if the search alone explains why no packet would arrive.
+
+In a ``Location``, ``name`` is what the trace calls that end, ``names`` are its DNS names, and ``network`` is
+"" for the shared network.
 """
 
 import asyncio
@@ -88,13 +91,15 @@ class Ends:
 
         Returns ``end`` if there are none, and a trace if they are all stopped.
         """
-        own = [] if is_ip(end.text) else self._search.recorded.in_own_project(start.locations, end.text)
-        if isinstance(own, Trace):
-            return own
+        search = self._search
+        # ``recorded`` searches the gossiped container records, and ``confirmed`` then asks the hosts.
+        in_project = [] if is_ip(end.text) else search.recorded.in_own_project(start.locations, end.text)
+        if isinstance(in_project, Trace):
+            return in_project
         # On a network that projects share, the source may use another project's container on purpose.
-        if share_network(start.locations, end.locations) and not share_network(start.locations, own):
+        if share_network(start.locations, end.locations) and not share_network(start.locations, in_project):
             return end
-        confirmed = await self._search.confirmed(own) if own else []
+        confirmed = await search.confirmed(in_project) if in_project else []
         return _located(end.text, confirmed) if confirmed else end
 
     async def _follow_added_name(self, end: Resolved) -> Resolved:
@@ -108,6 +113,7 @@ class Ends:
 
     async def _follow_nearest(self, start: Resolved, end: Resolved) -> Resolved:
         """If ``end`` is ``nearest.NAME``, resolve it to the replica that DNS gives to the start."""
+        # ``without_nearest`` is "" for a name without that prefix.
         if isinstance(start, Located) and isinstance(end, NotFound) and without_nearest(end.text):
             replica = await self.find(await self._nearest(start.first, end.text))
             if isinstance(replica, Located):
@@ -137,7 +143,7 @@ class Ends:
         if share_network(start.locations, end.locations) or isinstance(start, AtHost):
             return start, end
         search = self._search
-        if dns_name(start.first, start.text):
+        if dns_name(start.first, start.text):  # the user wrote one of its DNS names
             start = msgspec.structs.replace(
                 start, locations=await search.with_other_networks(start.locations)
             )
@@ -150,6 +156,7 @@ class Ends:
         if share_network(start.locations, all_ends):
             return start, msgspec.structs.replace(end, locations=all_ends)
         is_short_name = "." not in end.text
+        # The name is only a service name or alias of the end, which is on an isolated network.
         is_alias_elsewhere = end.first.name != end.text and bool(end.first.network)
         # Another container with the start's name is on the end's network, as in a second Compose project.
         is_for_namesake = share_network(all_starts, end.locations)

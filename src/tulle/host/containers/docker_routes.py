@@ -48,10 +48,13 @@ class RemovedRoutes(msgspec.Struct, frozen=True):
     """Routes that were removed from a container. ``sandbox`` is the file of its network namespace."""
 
     sandbox: str
-    routes: tuple[Any, ...]
+    routes: tuple[Any, ...]  # each is a ``Route``
 
     async def restore(self) -> None:
-        """Wait until Docker has added its routes, and then add the removed routes again, behind Docker's."""
+        """Wait until Docker has added its routes, and then add the removed routes again, behind Docker's.
+
+        The wait also ends if the container has exited, or after ``ROUTES_TIMEOUT``.
+        """
         await wait_until(
             lambda: _inside(self.sandbox, self._is_replaced, otherwise=True), ROUTES_TIMEOUT, PAUSE
         )
@@ -59,8 +62,9 @@ class RemovedRoutes(msgspec.Struct, frozen=True):
         await _inside(self.sandbox, lambda rtnl: rtnl.send(requests), otherwise=None)
 
     def _is_replaced(self, rtnl: Rtnl) -> bool:
-        there = [route.network for route in _link_routes(rtnl)]
-        return all(route.network in there for route in self.routes)
+        """Whether the destination of each removed route has a route again, which Docker has added."""
+        destinations = [route.network for route in _link_routes(rtnl)]
+        return all(route.network in destinations for route in self.routes)
 
 
 async def look(sandbox: str) -> Sandbox:
@@ -100,7 +104,8 @@ async def remove_conflicting_routes(
             for route in _link_routes(rtnl)
             if route.link in attached and any(route.network.overlaps(subnet) for subnet in destinations)
         ]
-        sysctl.write(OWN_ADDRESSES)  # the container gets several interfaces, so restrict ARP replies
+        # The container gets several interfaces. Each must answer ARP only for its own addresses.
+        sysctl.write(OWN_ADDRESSES)
         rtnl.send([netlink.delete_route(route) for route in routes])
         return RemovedRoutes(sandbox, tuple(routes))
 
@@ -111,11 +116,11 @@ async def _inside[Result](sandbox: str, work: Callable[[Rtnl], Result], otherwis
     """Run ``work`` in a container; returns ``otherwise`` if the container does not run."""
 
     def enter_and_work() -> Result:
-        space = os.open(sandbox_files.mounted(Path(sandbox)), os.O_RDONLY | os.O_CLOEXEC)
+        descriptor = os.open(sandbox_files.mounted(Path(sandbox)), os.O_RDONLY | os.O_CLOEXEC)
         try:
-            enter(space)  # the thread ends with the work, so it need not leave
+            enter(descriptor)  # the thread ends with the work, so it need not leave
         finally:
-            os.close(space)
+            os.close(descriptor)
         with Rtnl() as rtnl:
             return work(rtnl)
 

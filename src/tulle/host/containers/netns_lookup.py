@@ -66,12 +66,13 @@ def expect_container(reference: str, container_id: str) -> Container:
     Raises UserError as ``find_container`` does, but may accept a file that is not a network namespace.
     """
     try:
-        there = os.stat(parse_reference(reference))
+        status = os.stat(parse_reference(reference))
     except OSError:
-        there = None  # opening the file below gives a better error
-    if there is None or os.path.samestat(there, os.stat(_OWN)):
+        status = None
+    is_missing_or_own = status is None or os.path.samestat(status, os.stat(_OWN))
+    if is_missing_or_own:
         with _opened_other(parse_reference(reference), reference):
-            pass  # only for its UserError
+            pass  # opening the file raises the UserError that explains either case
     return Container(AttachmentId(container_id), "", reference)
 
 
@@ -148,15 +149,16 @@ def gone_error(target: Container) -> UserError:
 
 @contextmanager
 def _entered(path: Path, reference: str) -> Iterator[int]:
-    with _opened_other(path, reference) as target, _opened(_OWN, "this host") as own:
+    """Move the calling thread into a namespace, and back afterwards. Yields the namespace's descriptor."""
+    with _opened_other(path, reference) as descriptor, _opened(_OWN, "this host") as own:
         try:
-            namespace.enter(target)
+            namespace.enter(descriptor)
         except OSError as error:
             status = 400 if error.errno == errno.EINVAL else _CANNOT_CHECK
             text = f"{reference} is not a network namespace ({path}: {error.strerror})"
             raise UserError(text, status) from None
         try:
-            yield target
+            yield descriptor
         finally:
             namespace.enter(own)
 
@@ -164,10 +166,10 @@ def _entered(path: Path, reference: str) -> Iterator[int]:
 @contextmanager
 def _opened_other(path: Path, reference: str) -> Iterator[int]:
     """Open a namespace that is not this host's own."""
-    with _opened(path, reference) as target:
-        if os.path.samestat(os.fstat(target), os.stat(_OWN)):
+    with _opened(path, reference) as descriptor:
+        if os.path.samestat(os.fstat(descriptor), os.stat(_OWN)):
             raise UserError(f"{reference} is this host's own network; use expose to connect the host itself")
-        yield target
+        yield descriptor
 
 
 @contextmanager

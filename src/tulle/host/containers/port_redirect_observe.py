@@ -2,6 +2,12 @@
 
 ``port_redirect`` explains the redirect, which moves published ports from the container's interface on
 docker_gwbridge to its tulle interface. This module only reads, and ``port_redirect_plan`` decides what to do.
+
+Inside ``entered``, ``read_container`` finds the interfaces, and ``wanted_redirect`` derives the desired
+settings from them. ``sandbox`` then reads the actual state, with which the plan compares these settings.
+
+The address on docker_gwbridge is *hidden* if tulle has deleted it from that interface, so that applications
+do not announce it (``hidden_address``). For a host-side veth, ``peer`` is the index of the container's end.
 """
 
 import socket
@@ -111,6 +117,7 @@ def read_container(access: Access) -> Container:
 def _veths(access: Access) -> list[tuple[Link, Endpoint]]:
     """The host-side veths whose other end is in the container."""
     veths = ((find_link(access.host, endpoint.veth), endpoint) for endpoint in access.endpoints)
+    # ``peer_namespace`` is None while the other end is still on the host.
     return [(veth, endpoint) for veth, endpoint in veths if veth and veth.peer_namespace is not None]
 
 
@@ -177,7 +184,7 @@ def sandbox(access: Access, container: Container, wanted: Wanted) -> Sandbox:
     """Read all the state that ``plan`` needs.
 
     A container's start waits for this. So the neighbour entry and the DNAT rules are read only if a redirect
-    is already installed (``current``), because they cannot exist before.
+    is already installed, because they cannot exist before.
     """
     tulle_interfaces = [
         TulleInterface(
@@ -192,13 +199,13 @@ def sandbox(access: Access, container: Container, wanted: Wanted) -> Sandbox:
     redirect, gwbridge = wanted.redirect, container.gwbridge
     if redirect is None or gwbridge is None:
         return Sandbox(tulle_interfaces)
-    current = settings_of(filters.attached(gwbridge.ifindex, Direction.INGRESS))
+    installed = settings_of(filters.attached(gwbridge.ifindex, Direction.INGRESS))
     first = access.inside.link(redirect.tulle_if)
-    entry = access.inside.get(netlink.find_neighbour(first.index, gwbridge.gateway)) if current else None
+    entry = access.inside.get(netlink.find_neighbour(first.index, gwbridge.gateway)) if installed else None
     is_length_limited = redirect.max_length != ANY_LENGTH
     return Sandbox(
         tulle_interfaces,
-        current,
+        current=installed,
         default_routes=tuple(route for route in main_routes(access) if route.is_default),
         is_up=first.is_up,
         mtu=first.mtu,
@@ -207,7 +214,8 @@ def sandbox(access: Access, container: Container, wanted: Wanted) -> Sandbox:
         gwbridge_mtu=gwbridge.link.mtu,
         gwbridge_routes=() if gwbridge.is_hidden else gwbridge.gateway_routes(access.inside),
         has_arp_programs=gwbridge.has_arp_programs(),
-        has_dnat=current is not None and port_redirect_rules.exist(),
+        has_dnat=installed is not None and port_redirect_rules.exist(),
+        # The plan needs this only if frames above ``max_length`` stay on docker_gwbridge.
         can_disable_rp_filter=is_length_limited and sysctl.read("ipv4/conf/all/rp_filter") == "0",
     )
 

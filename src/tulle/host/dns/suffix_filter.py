@@ -41,8 +41,11 @@ _KEY = struct.Struct(f"=I{_LENGTH}s")  # the length in bits, and the bytes
 _MAP = Layout("tulle_suffixes", Codec(_KEY.size, bytes, bytes), number("Q", int))
 _KEPT_MAPS = _MAP.name, "tulle_queried"  # the second has the time of the first query for each name
 _COMPLETE = _KEY.pack(8 * _LENGTH, b"")
-"""A special key. Its value is the time until which the suffixes count as complete (``confirm``). Without this
-key, no query is external.
+"""A special key, which has one of three states:
+
+    absent   the map may lack suffixes, so all queries go to the daemon
+    0        all known suffixes are written, but not confirmed yet
+    a time   names first queried before this time (nanoseconds since boot) may pass through; see ``confirm``
 """
 CONFIRMED_NS = 50_000_000
 """Nanoseconds for which a confirmation lasts. Gossip can take as long, so even the running daemon might not
@@ -60,25 +63,29 @@ class SuffixFilter:
     """
 
     def __init__(self, applied: AppliedSettings) -> None:
-        """Raises BpfUnavailable and OSError."""
+        """Load the program, with the previous daemon's maps if they still exist.
+
+        ``applied`` stores ``_RECORD`` across restarts. Raises BpfUnavailable and OSError.
+        """
         # Map IDs are global, and hosts that run in containers share a kernel. So the record names its host.
         host = str(os.stat("/proc/thread-self/ns/net").st_ino)
-        stored_host, *map_ids = applied.get(_RECORD).split(" ")
+        stored_host, *stored_ids = applied.get(_RECORD).split(" ")
         compiled = (files("tulle.host.bpf") / "dns.bpf.o").read_bytes()
         with BpfObject(compiled) as programs, ExitStack() as descriptors:
             found = {}  # the previous daemon's maps, which the new program takes over
             with suppress(FileNotFoundError, ValueError):  # the maps are gone, or the record is damaged
-                for name, map_id in zip(_KEPT_MAPS, map_ids, strict=False):
+                for name, map_id in zip(_KEPT_MAPS, stored_ids, strict=False):
                     fd = libbpf().call("bpf_map_get_fd_by_id", int(map_id))
                     descriptors.callback(os.close, fd)
                     # After a reboot, the id may belong to another map.
                     if stored_host == host and _info(fd).name == name.encode():
                         found[name] = FoundMap(fd, programs.shape(name))
             programs.load(found)
-            self.program, self._map = os.dup(programs.program("tulle_external")), programs.map(_MAP)
+            self.program = os.dup(programs.program("tulle_external"))
+            self._map = programs.map(_MAP)
             map_ids = [str(_info(programs.raw_map(name).fd).id) for name in _KEPT_MAPS]
         self.is_inherited = bool(found)
-        self._keys = set(self._map.keys()) - {_COMPLETE}
+        self._keys = set(self._map.keys()) - {_COMPLETE}  # the suffixes that are in the kernel's map
         with suppress(StorageError):  # then the next daemon gives all containers a new map
             applied.put(_RECORD, " ".join([host, *map_ids]))
 

@@ -24,14 +24,19 @@ class HostLayout:
         """A route has changed, so the uplinks or subnets may be outdated. ``Firewall`` resets this flag."""
 
     def watch(self) -> None:
-        self._notifications = Notifications(ROUTING, (ROUTES, IPV6_ROUTES), self._notified, self._lost)
+        self._notifications = Notifications(
+            ROUTING, (ROUTES, IPV6_ROUTES), take=self._notified, missed=self._lost
+        )
 
     def stop(self) -> None:
         if self._notifications is not None:
             self._notifications.close()
 
     async def uplinks(self, wanted: Wanted) -> Sequence[str]:
-        """The bridges that connect to the underlay; empty unless the host is a default gateway or exposed.
+        """The bridges that connect to the underlay.
+
+        The result is empty unless the host is the default gateway of a container network (``wanted.routed``),
+        or has an address on one (``wanted.exposed``).
 
         As a side effect, this always copies the routes to other bridges (``other_bridges``), because DNS over
         TCP needs them on any host.
@@ -45,13 +50,15 @@ class HostLayout:
         return tuple(sorted(found))
 
     async def host_subnets(self, wanted: Wanted) -> Sequence[IPv4Network]:
-        """The subnets on the host's other interfaces that overlap a container network."""
-        networks, own = wanted.routed.networks, (self._config.bridge, self._config.wireguard)
+        """The subnets on the host's other interfaces that overlap a network whose default gateway it is."""
+        networks, own_devices = wanted.routed.networks, (self._config.bridge, self._config.wireguard)
 
         def read() -> Sequence[IPv4Network]:
-            routes = (route for route in (host_routes() if networks else ()) if route.device not in own)
-            hiding = (route for route in routes if any(map(route.hides_part_of, networks)))
-            return tuple(collapse_addresses(route.network for route in hiding))
+            if not networks:
+                return ()
+            routes = (route for route in host_routes() if route.device not in own_devices)
+            overlapping = (route for route in routes if any(map(route.hides_part_of, networks)))
+            return tuple(collapse_addresses(route.network for route in overlapping))
 
         return await asyncio.to_thread(read)
 

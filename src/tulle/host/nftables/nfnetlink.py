@@ -56,7 +56,7 @@ _ECHO_SIZE = 1 << 14
 _ERROR = 2  # NLMSG_ERROR. With the code 0, it is an acknowledgement
 _SUBSYSTEM = 10  # NFNL_SUBSYS_NFTABLES, the upper byte of each message type
 _SUBSYSTEM_BITS = _SUBSYSTEM << 8
-_BEGIN, _END = 16, 17  # the messages around a transaction
+_BEGIN, _END = 16, 17  # the messages around a transaction, which netlink calls a batch
 _GENERIC = struct.Struct(">BBH")  # ``struct nfgenmsg``: family, version, resource ID
 _DEFINING = {
     NEWTABLE: (1, 2, 3, 6),  # name, flags, number of chains and sets, user data
@@ -130,13 +130,13 @@ class NftSocket(NetlinkSocket):
         # asks for an acknowledgement.
         begin = self._sequence + 1
         last = begin + len(messages)
-        batch = _GENERIC.pack(0, 0, _SUBSYSTEM)
-        requests = [encode(_BEGIN, 0, begin, batch)]
+        batch_header = _GENERIC.pack(0, 0, _SUBSYSTEM)
+        requests = [encode(_BEGIN, 0, begin, batch_header)]
         for number, message in enumerate(messages, begin + 1):
             flags = message.flags | (ACK if number == last else 0)
             body = _GENERIC.pack(message.family, 0, 0) + message.body
             requests.append(encode(_SUBSYSTEM_BITS | message.kind, flags, number, body))
-        requests.append(encode(_END, 0, last + 1, batch))
+        requests.append(encode(_END, 0, last + 1, batch_header))
         self._sequence = last + 1
         data = b"".join(requests)
         if not set_buffer_size(self._socket, socket.SO_SNDBUF, _MIN_BUFFER_SIZE + len(data)):
@@ -158,7 +158,7 @@ class NftSocket(NetlinkSocket):
                     echoed.append(dict(attributes(body[_GENERIC.size :])))
                 if kind != _ERROR:
                     continue
-                code = -struct.unpack_from("=i", body)[0]
+                code = -struct.unpack_from("=i", body)[0]  # an errno, or 0 for an acknowledgement
                 if begin <= number and code:  # lower numbers belong to earlier requests
                     errors.append(code)
                 if number in (begin, last):  # the batch was refused, or its last request is answered

@@ -22,7 +22,7 @@ _BULK = 1 << 20
 """After this many bytes, ``copy`` lets the kernel copy the rest of an unencrypted stream, with ``splice``."""
 
 _PIPE_SIZE = 1 << 18
-_SET_PIPE_SIZE = 1031
+_SET_PIPE_SIZE = 1031  # F_SETPIPE_SZ
 _HANDSHAKE_TIMEOUT = 20.0
 """Seconds for a TLS handshake."""
 

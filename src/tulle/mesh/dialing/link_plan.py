@@ -3,13 +3,13 @@
 A small cluster is a full mesh. In a partial mesh, all hosts are arranged on three hash rings, each in a
 different order. The hosts of a site also form a ring of their own. A host needs links to its neighbours on
 these rings, and to the hosts with which it exchanges container traffic. A link *works* if container frames
-pass between its ends.
+pass between its ends. It is *stale* if even its TCP connection seems dead.
 
 The links of the rings may not all work: hosts fail, and NAT or firewalls block connections. Two rules keep
 the mesh connected anyway:
 
 - A host also dials the hosts that frames do not reach, and dials any host while it has too few links
-  (``search``).
+  (module ``search``).
 - An unneeded link is closed only if a chain of working ring links connects its ends. So the mesh cannot
   split, even if many hosts close links concurrently.
 
@@ -19,7 +19,7 @@ for the hosts in its address book, which may be booting too, and restores the li
 
 These terms describe another host:
 
-    absent      has left the topology, and keeps its place on the rings for ``SEARCH`` (an hour)
+    absent      has left the topology, and keeps its place on the rings for an hour
     awaited     is in the address book, and was not seen yet during the startup; it keeps its place too
     restoring   had a link in the last run, which the startup dials again
     lost        is in the address book, frames do not reach it, and a link to it could help
@@ -49,6 +49,8 @@ KEEP_AFTER_TRAFFIC = 600.0
 """Seconds for which a link outlasts its traffic. Periodic jobs should not change the topology each time."""
 KEEP_UNNEEDED = 20.0
 """Minimum seconds for which a link stays although it is not needed: the rings may still be changing."""
+_KEEP_ABSENT = SEARCH  # seconds for which an absent host keeps its place on the rings
+_STARTUP_SECONDS = SILENCE
 MAX_LEARNING = 10.0
 """Seconds for which a host that has just found the cluster waits for the rest of the topology."""
 MIN_WORKING_LINKS = 3  # with fewer working links, a host dials hosts outside its plan
@@ -152,7 +154,7 @@ class LinkPlan:
         """Decide which hosts have a place on the rings, and recompute the rings if that has changed."""
         absent = sorted(self._hosts - present - self._awaited)
         since = {host: self._absent_since.get(host, now) for host in absent[:MAX_PEERS]}
-        self._absent_since = {host: at for host, at in since.items() if now < at + SEARCH}
+        self._absent_since = {host: at for host, at in since.items() if now < at + _KEEP_ABSENT}
         still_unseen = self._book.entries.keys() - present
         if now < self._startup_end:
             self._awaited &= still_unseen
@@ -174,10 +176,10 @@ class LinkPlan:
 
     def _update_restoring(self, now: float) -> None:
         """Stop restoring the previous run's links when the startup ends."""
-        self._startup_end = min(self._startup_end, now + SILENCE)  # the first call starts the minute
-        self.restoring &= self._book.last_links.keys()
+        self._startup_end = min(self._startup_end, now + _STARTUP_SECONDS)  # the first call starts it
+        self.restoring &= self._book.last_links.keys()  # the book has the links that a restart must restore
         if now >= self._startup_end:
-            if self.is_partial:  # other links reach these hosts
+            if self.is_partial:  # other links reach these hosts, so the next run need not dial them either
                 for host in self.restoring & self._topology.peers.keys():
                     self._book.retire_link(host)
             self.restoring.clear()
@@ -217,12 +219,12 @@ class LinkPlan:
     def _expire(self, now: float) -> bool:
         """Forget old traffic. Returns whether there was any, or an absent host's time on the rings is
         over."""
-        keep = min(KEEP_AFTER_TRAFFIC, self._config.max_link_timer)
+        keep = min(KEEP_AFTER_TRAFFIC, self._config.max_link_timer)  # only tests set that cap
         idle = [host for host, at in self._traffic_at.items() if now >= at + keep]
         for host in idle:
             del self._traffic_at[host]
         first_absence = min(self._absent_since.values(), default=math.inf)
-        return bool(idle) or now >= first_absence + SEARCH
+        return bool(idle) or now >= first_absence + _KEEP_ABSENT
 
     def forget(self, host: PeerName) -> None:
         """Take a removed host off the rings at the next ``update``, instead of keeping its place."""
@@ -244,12 +246,13 @@ class LinkPlan:
         )
 
     def need(self, host: PeerName) -> Need:
-        is_reachable = host in self._routes.unicast_all or host in self._book.direct_paths
-        if is_reachable and self.wants_link(host):
+        # Weaker than ``reached``: the links of this route need not carry frames.
+        has_route = host in self._routes.unicast_all or host in self._book.direct_paths
+        if has_route and self.wants_link(host):
             return Need.LINK
         if host in self.lost:
             return Need.SEARCH
-        if self._lacks_links or not is_reachable:
+        if self._lacks_links or not has_route:
             return Need.FALLBACK
         return Need.NONE
 

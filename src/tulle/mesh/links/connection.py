@@ -4,7 +4,7 @@
         |                       |          |                                |
         +-----------------------+----------+--------> closed <--------------+
 
-- HANDSHAKE: the ends exchange their features, for ten seconds at most.
+- HANDSHAKE: the ends exchange their *features*, a table of their properties, for ten seconds at most.
 - PENDING: this connection is the link to its peer. Gossip flows, and the transports test their paths.
 - ESTABLISHED: container frames flow too.
 - DUPLICATE: the handshake succeeded, but there is already a link to the same peer, and it is preferred. The
@@ -222,7 +222,10 @@ class Link:
         self.queue.add_message(HeartbeatRequest())
 
     def extend(self, now: Instant, seconds: float = EXTRA_SECONDS) -> bool:
-        """Extend the timeout, once per handshake or period of silence. False if it was already extended."""
+        """Time out ``seconds`` from now instead. Returns False, and does nothing, if that was done already.
+
+        A link that is up can be extended again after data has arrived; any other connection only once.
+        """
         waiting_since = self.last_heard if self.is_up else self.opened
         if self._extended_at >= waiting_since:
             return False

@@ -20,7 +20,12 @@ While a neighbour does not reply to a probe, step 2 puts its changes into ``_hel
 would be outdated on arrival. ``release`` queues them later.
 
 When a link fails or ends, the descriptions that may have been lost on it are sent again. To find them,
-``_sources`` records from which neighbour and when each description came.
+``_sources`` records when each description came, and its *sender*: the neighbour from which it came, or None
+if we changed it ourselves. There are three cases:
+
+    our link ends                    ``_ended_links`` keeps what that neighbour gets if it reconnects
+    a sender loses a neighbour       ``_resend`` forwards what the sender may not have forwarded
+    frames stop on an open link      ``expedite_failure`` sends both ends what they may have missed
 
 A set of peer IDs (``names``) stands for these peers' descriptions. ``Fanout.not_neighbours_of(peer, names)``
 removes the descriptions that ``peer`` gets from their own authors, because it has a link to them.
@@ -138,11 +143,11 @@ class TopologyGossip:
     def neighbour_down(self, peer: PeerName, now: Instant) -> None:
         """A link has ended. Remember what the peer may have missed, and repeat what it may not have
         forwarded."""
-        recent = now.mono - RECENT_SECONDS
-        sent = self._receipts.neighbour_down(peer) & self._sources.since(recent)
+        cutoff = now.mono - RECENT_SECONDS
+        recently_sent = self._receipts.neighbour_down(peer) & self._sources.since(cutoff)
         unsent = self._pending.pop(peer, set()) | self._held.pop(peer, set())
-        self._ended_links = {name: ended for name, ended in self._ended_links.items() if ended.at > recent}
-        self._ended_links[peer] = _EndedLink(now.mono, sent | unsent)
+        self._ended_links = {name: ended for name, ended in self._ended_links.items() if ended.at > cutoff}
+        self._ended_links[peer] = _EndedLink(now.mono, recently_sent | unsent)
         self._resend(peer, self._fanout.neighbours_of(peer), now)
         self._missing_peers.topology_changed(now.mono)
 
@@ -159,7 +164,7 @@ class TopologyGossip:
         for name in news:
             self._receipts.reset(name)
             self._sources.set(name, None, now.mono)
-        self._schedule_for_all(news, None, now)
+        self._schedule_for_all(news, sender=None, now=now)
 
     def expedite_failure(self, before: PeerSummary | None, after: PeerSummary, now: Instant) -> None:
         """React to a changed description if it reports that frames have stopped on a link.
@@ -200,7 +205,7 @@ class TopologyGossip:
             if failed_links(before[name], self._topology.peers[name]):
                 self._forward_failure(name, sender, now)
             self.expedite_failure(before[name], self._topology.peers[name], now)
-        if merge.outdated:
+        if merge.outdated:  # the peers of which we have a newer description than the sender
             self._send_newer(sender, merge.outdated, peers, now)
         if merge.self_conflict:  # the neighbour has a wrong description of this host
             self._corrections.contradicted(now.mono)
@@ -307,12 +312,14 @@ class TopologyGossip:
         """Add the descriptions of these peers to ``_pending``, and set the timer if it is not running."""
         self._pending.setdefault(neighbour, set()).update(names)
         if self._send_at == math.inf:
-            allowed_at = max(self._sent_at + self._interval, self._budget.ready_at(now.mono, 0))
+            within_byte_rate_at = self._budget.ready_at(now.mono, 0)
+            allowed_at = max(self._sent_at + self._interval, within_byte_rate_at)
             latest = now.mono + MAX_DELAY_SECONDS
             self._send_at = max(now.mono + FIRST_DELAY_SECONDS, min(allowed_at, latest))
 
-    def _schedule_for_all(self, news: frozenset[PeerName], source: PeerName | None, now: Instant) -> None:
-        for neighbour in self._fanout.targets(source):
+    def _schedule_for_all(self, news: frozenset[PeerName], sender: PeerName | None, now: Instant) -> None:
+        """Schedule these descriptions for all neighbours that depend on us for changes from ``sender``."""
+        for neighbour in self._fanout.targets(sender):
             self._schedule(neighbour, news, now)
 
     def _forward_failure(self, name: PeerName, sender: Link, now: Instant) -> None:
@@ -339,18 +346,18 @@ class TopologyGossip:
         uids = {peer.name: peer.uid for peer in received}
         ours = self._topology.peers
         other_uid = [name for name in outdated if uids[name] != ours[name].uid]
-        recent = now.mono - IN_FLIGHT_SECONDS
-        stable = [name for name in outdated if not self._sources.is_newer_than(name, recent)]
+        cutoff = now.mono - IN_FLIGHT_SECONDS
+        stable = [name for name in outdated if not self._sources.is_newer_than(name, cutoff)]
         self._schedule(sender.peer, self._fanout.not_neighbours_of(sender.peer, stable).union(other_uid), now)
 
-    def _resend(self, source: PeerName, lost: Iterable[PeerName], now: Instant) -> None:
-        """``source`` has lost its connections to the peers in ``lost``, and may not have forwarded changes to
+    def _resend(self, sender: PeerName, lost: Iterable[PeerName], now: Instant) -> None:
+        """``sender`` has lost its connections to the peers in ``lost``, and may not have forwarded changes to
         them.
 
-        Those that are our neighbours get the descriptions that we have recently received from ``source``.
+        Those that are our neighbours get the descriptions that we have recently received from ``sender``.
         """
         neighbours = self._links.up.keys() & lost
-        if neighbours and (names := self._sources.received_from(source, now.mono - RECENT_SECONDS)):
+        if neighbours and (names := self._sources.received_from(sender, now.mono - RECENT_SECONDS)):
             for neighbour in neighbours:
                 self._schedule(neighbour, names, now)
 
@@ -360,7 +367,7 @@ class TopologyGossip:
         This can also withdraw a receipt, because the sender may have removed a peer since we sent its
         description.
         """
-        known, recent = self._topology.peers, now.mono - IN_FLIGHT_SECONDS
+        known, cutoff = self._topology.peers, now.mono - IN_FLIGHT_SECONDS
         same: list[PeerName] = []
         for theirs in received:
             if (ours := known.get(theirs.name)) is None:
@@ -369,7 +376,7 @@ class TopologyGossip:
                 same.append(ours.name)
                 continue
             # If ours is only a recent version from the same run, it may still be on its way to the sender.
-            may_be_in_flight = ours.uid == theirs.uid and self._sources.is_newer_than(ours.name, recent)
+            may_be_in_flight = ours.uid == theirs.uid and self._sources.is_newer_than(ours.name, cutoff)
             if not may_be_in_flight:
                 self._receipts.remove(sender.peer, ours.name)
         self._receipts.add(sender.peer, same)

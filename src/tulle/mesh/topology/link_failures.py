@@ -41,7 +41,7 @@ class LinkFailures:
         """The number of urgent reports so far, except those about the links of daemons that are starting.
         When it rises, an overloaded daemon suspends its batching (``Load.note_failures``)."""
         self._starting = Kept[PeerName](STARTUP_SECONDS)
-        """The hosts whose daemons have just started."""
+        """The hosts whose daemons have just started. This is an expiring set, so each value is its key."""
 
     def forget(self, hosts: Iterable[PeerName]) -> None:
         for host in hosts:
@@ -64,7 +64,7 @@ class LinkFailures:
         self._failed_at |= dict.fromkeys(failed, now)
         if has_stable_link_failed:
             self._starting.expire(now)
-            starting = self._starting.values
+            starting = self._starting.values  # a dict by host
             if any(end not in starting and other not in starting for end, other in failed):
                 self.count += 1
         return has_stable_link_failed

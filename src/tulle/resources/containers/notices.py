@@ -21,7 +21,10 @@ NOTICE_KINDS = ClaimKind.UNCLAIMED, ClaimKind.LATECOMER
 
 
 def notices(owners: DataOwners, seen: Observations, left_over: Iterable[Volume]) -> list[Claim]:
-    """This host's notices and latecomers. ``left_over``: the directories of claims that have just ended."""
+    """This host's notices and latecomers. ``left_over``: the directories of claims that have just ended.
+
+    Each is about one volume, and its ``subject`` is that volume's ``key``.
+    """
     own = [claim for claim in owners.claims if claim.host == seen.host]
     before = {claim.subject: claim for claim in own if claim.kind in NOTICE_KINDS}
     # The candidates: the directories of earlier notices and ended claims, and the project's present mounts.
@@ -32,22 +35,26 @@ def notices(owners: DataOwners, seen: Observations, left_over: Iterable[Volume])
     mounts += [*seen.volumes, *(mount for container in seen.containers for mount in container.written)]
     in_use = {mount.volume.key for each in seen.containers if each.runs for mount in each.written}
     just_created = {mount.volume.key for mount in mounts if mount.is_new}
+    # Each host may have its own files in these volumes, such as logs and caches.
     scratch = scratch_keys(seen.containers) | {
         mount.volume.key for mount in seen.volumes if mount.access is Access.SCRATCH
     }
-    claims_and_marks = [claim for claim in own if claim.kind in (ClaimKind.DATA, ClaimKind.OUTDATED)]
+    on_data = [claim for claim in own if claim.kind in (ClaimKind.DATA, ClaimKind.OUTDATED)]
+    by_key = {mount.volume.key: mount for mount in mounts}  # a present mount replaces a remembered one
     found = []
-    for key, mount in {mount.volume.key: mount for mount in mounts}.items():
-        is_claimed_or_marked = any(covers(claim, mount.volume) for claim in claims_and_marks)
-        if key in scratch or is_claimed_or_marked or mount.volume.storage is Storage.CONTAINER:
+    for key, mount in by_key.items():
+        is_claimed_or_outdated = any(covers(claim, mount.volume) for claim in on_data)
+        ends_with_container = mount.volume.storage is Storage.CONTAINER  # such as an anonymous volume
+        if key in scratch or is_claimed_or_outdated or ends_with_container:
             continue
         old, directory = before.get(key), seen.directories.get(mount.source)
         if directory is None:  # it may be on a disk that is not mounted, so its notice stays until a deletion
-            found += [old] if old is not None and not set(old.locations) <= seen.deleted else []
+            if old is not None and not set(old.locations) <= seen.deleted:
+                found.append(old)
         elif directory.has_files or key in in_use:
             volume = structs.replace(mount.volume, locations=(directory.location,))
-            same_directory = old if old and old.locations == volume.locations else None
-            kind = _kind(owners, seen, volume, same_directory, is_new=key in just_created)
+            old_if_same_directory = old if old and old.locations == volume.locations else None
+            kind = _kind(owners, seen, volume, old_if_same_directory, is_new=key in just_created)
             claim = Claim(host=seen.host, kind=kind, project=seen.project, subject=key, volumes=())
             found.append(with_volumes(claim, [volume]))
     return found
@@ -58,7 +65,7 @@ def _kind(
 ) -> ClaimKind:
     """Whether a volume gets a notice or is a latecomer. ``old`` is the previous plan's claim on the same
     directory. ``is_new``: Compose has just created the volume."""
-    if owners.of_volume(volume):
+    if owners.of_volume(volume):  # a host has claimed this data
         return ClaimKind.LATECOMER
     if old is not None:
         return old.kind

@@ -23,7 +23,8 @@ TIMEOUT = 10.0
 """Seconds for a small request."""
 
 SWARM_TIMEOUT = 25.0
-"""Seconds for a request that a swarm manager passes to its leader. It waits 20 for an unreachable leader."""
+"""Seconds for a request that a swarm manager passes to its leader. The manager waits 20 seconds for an
+unreachable leader."""
 
 LIST_TIMEOUT = 1.0
 """Seconds for a list of containers while a user waits for it."""
@@ -302,7 +303,7 @@ class AddressPool(msgspec.Struct, frozen=True, rename="pascal"):
 
 
 class Manager(msgspec.Struct, frozen=True, rename="pascal"):
-    """A manager of the swarm, host and port."""
+    """A manager of the swarm. ``addr`` is ``HOST:PORT``."""
 
     addr: str = ""
 
@@ -367,11 +368,12 @@ class DockerClient:
 
     def __init__(self, socket: str = DEFAULT_SOCKET) -> None:
         self.socket = socket
-        self._activation = SocketActivation(socket)
-        self._probing = asyncio.Lock()
+        self._activation = SocketActivation(socket)  # tells whether only systemd listens on it
+        self._probing = asyncio.Lock()  # held by ``is_pruning``
         self._session: aiohttp.ClientSession | None = None
         self._podman_socket: tuple[int, int] | None = None
-        """The socket file on which Podman has responded. Further requests would keep its service running."""
+        """The ``file_identity`` of the socket on which Podman has responded. It gets no further requests,
+        because they would keep Podman's service running."""
 
     async def close(self) -> None:
         """Cancel all requests. The next one connects again."""
@@ -434,7 +436,8 @@ class DockerClient:
     async def is_pruning(self) -> bool:
         """Whether a `prune` command is running.
 
-        The engine refuses a second one before it reads the filters. These are invalid, so it prunes nothing.
+        This probes with a prune of its own. If another prune is running, the engine refuses it with 409
+        before it reads the filters. Otherwise it rejects the filters, which are invalid, and prunes nothing.
         """
         filters = json.dumps({"label": ["tulle.none"], "until": ["never"]})
         try:
@@ -447,7 +450,8 @@ class DockerClient:
     async def is_busy(self) -> bool:
         """Whether the engine may still be starting or connecting a container that it began before this call.
 
-        It holds the container's lock meanwhile, which ``inspect`` needs too. A stopped engine is not busy.
+        The engine holds the container's lock meanwhile, and ``inspect`` needs that lock too. So the engine is
+        busy if a request times out while this inspects all containers. A stopped engine is not busy.
         """
         try:
             for container in await self.containers():
@@ -513,8 +517,8 @@ class DockerClient:
     ) -> aiohttp.ClientResponse:
         """The response, whose body is not read yet. Raises EngineRefused.
 
-        The caller limits the time. An aiohttp timeout hides a cancellation that comes at the same moment, and
-        a caller that then retries cannot be stopped.
+        The caller limits the time, and aiohttp's own timeouts are off. They hide a cancellation that comes at
+        the same moment, so a task that retries after timeouts would keep running although it was cancelled.
         """
         socket_file = file_identity(self.socket)
         if socket_file is not None and socket_file == self._podman_socket:

@@ -32,9 +32,9 @@ def revoked_on_two_sides(plan: Plan) -> None:
         sides = (WITNESSES[0], *others[:cut]), (WITNESSES[1], *others[cut:])
         plan.do(Partition(sides))
         _some_restart(plan, others)
-        for side in (*sides, *sides):
+        for side in (*sides, *sides):  # two commands on each side, in turn
             plan.wait(plan.rng.choice((0.0, 0.01, 1.0, 6.0)))
-            user = plan.rng.choice(side)
+            user = plan.rng.choice(side)  # the host on which a user runs the command
             victims = [host for host in others if host != user and host not in revokers]
             if len(revoked) < 3 and victims and plan.rng.random() < 0.5:
                 victim = plan.rng.choice(victims)

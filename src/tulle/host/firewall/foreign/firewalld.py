@@ -8,6 +8,9 @@ tulle cannot add accept rules to such a table, so it changes firewalld's configu
 
 ``plan`` returns these changes, and ``firewalld_api`` makes them. They affect only the runtime configuration,
 so the reconciler repeats them after firewalld reloads.
+
+Rules appear in two forms. ``Settings`` has the text of rich rules, as firewalld's API lists them. A
+``PortRule`` is a rule in firewalld's nftables table (``ProtectedTable``) that matches destination ports.
 """
 
 from collections import Counter
@@ -80,8 +83,8 @@ def plan(settings: Settings, table: ProtectedTable, config: FirewallConfig) -> P
     - No port is opened if a rule is specifically for one of tulle's ports, or if firewalld treats some
       senders differently from others. The administrator then chooses which hosts may connect.
     """
-    bound = {interface for zone in settings.zones.values() for interface in zone.interfaces}
-    changes = [Change("addInterface", TRUSTED, name) for name in _interfaces(config) if name not in bound]
+    in_a_zone = {interface for zone in settings.zones.values() for interface in zone.interfaces}
+    changes = [Change("addInterface", TRUSTED, name) for name in _interfaces(config) if name not in in_a_zone]
     ports = _ports(config)
     admin_rules = _administrator_rules(settings, table, config)
     # ``closed`` are tulle's ports that no rule of the administrator covers.
@@ -102,6 +105,7 @@ def plan(settings: Settings, table: ProtectedTable, config: FirewallConfig) -> P
 
 
 def _ports(config: FirewallConfig) -> list[tuple[int, str]]:
+    """The ports of the mesh, the sleeve and the kernel's tunnels."""
     return [(config.port, "tcp"), (config.port, "udp"), (config.port + 1, "udp")]
 
 
@@ -126,7 +130,7 @@ def _administrator_rules(settings: Settings, table: ProtectedTable, config: Fire
         if rule.endswith(_accept(port, protocol))
     )
     ignored = f"filter_IN_{settings.default}_deny", f"filter_IN_{settings.default}_log"
-    rules = Counter(table.ports) - own
+    rules = Counter(table.ports) - own  # counted, so an equal rule of the administrator remains
     return [rule for rule in rules if rule.chain.startswith(chains) and rule.chain not in ignored]
 
 
@@ -164,7 +168,7 @@ def own_rules(settings: Settings) -> list[tuple[str, str]]:
 def _restriction(settings: Settings, config: FirewallConfig) -> str:
     """How an administrator has restricted who may connect to this host; "" if not at all."""
     default = settings.zones[settings.default]
-    if default.target != "default":
+    if default.target != "default":  # the zone has another verdict than firewalld's default, such as DROP
         return f"the default zone {settings.default} refuses connections"
     if zones := _external_zones(settings, config):
         return f"the zone {zones[0]} is in use"
@@ -204,7 +208,10 @@ def rejects_containers(bridge: str, default_denies: Collection[str]) -> bool:
     """Whether the bridge has no zone, and the default zone rejects connections to this host.
 
     This can happen if firewalld's table is unprotected. tulle then leaves the zones alone, and its accept
-    rules do not cover containers' connections to the host's services. Blocking. Raises OSError.
+    rules do not cover containers' connections to the host's services.
+
+    ``default_denies``: the input chains of all tables that drop the packets which no rule accepts. Blocking.
+    Raises OSError.
     """
     has_zone = includes(interfaces_of(*TABLE), bridge)
     return not has_zone and chain_name(*TABLE, "filter_INPUT") in default_denies

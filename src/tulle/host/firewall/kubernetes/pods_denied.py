@@ -4,6 +4,11 @@
 *flow*: its source, destination, protocol and destination port. The sets are bounded, and the daemon reads
 them only on request, so a flood causes the daemon no work. Each pod may add new flows only at a limited rate,
 so a port scan against one pod does not displace the flows of other pods.
+
+The chain of a direction has two rules for each set of flows:
+
+    known flow   if the flow is in the set: count the packet, renew the flow's timeout, and return
+    new flow     if the pod is within its rate (kept in a set ``denied-rates-*``): add the flow, and return
 """
 
 import struct
@@ -29,7 +34,7 @@ MAX_FLOWS = 2048
 """The size of each set of flows. There is one for each direction and IP version, with and without ports."""
 NEW_FLOWS_PER_MINUTE, NEW_FLOWS_BURST = 20, 100
 """The rate limit for recording new flows, for each pod and direction."""
-PROTOCOLS = {4: "ip", 6: "ip6"}
+PROTOCOLS = {4: "ip", 6: "ip6"}  # nft's name for the header of each IP version
 SUBJECT: Mapping[Direction, str] = {"Egress": "saddr", "Ingress": "daddr"}
 """For each direction, the header field that has the address of the pod whose policies apply."""
 
@@ -70,6 +75,7 @@ def chain_for(direction: Direction) -> str:
     """The name of the chain that records dropped packets.
 
     With "-v4" or "-v6" appended, it is also the name of the set that counts these packets for each pod.
+    ``pods_policy`` creates that set, and ``read_counts`` reads it.
     """
     return f"denied-{direction}"
 
@@ -77,16 +83,16 @@ def chain_for(direction: Direction) -> str:
 def create_requests(table: str = POLICY_TABLE) -> list[Message]:
     """The requests that create the chains, and the sets of flows."""
     sets, rules = [], list[nft.Rule]()
-    for direction, (version, protocol) in product(DIRECTIONS, PROTOCOLS.items()):
+    for direction, (version, ip_header) in product(DIRECTIONS, PROTOCOLS.items()):
         chain, address = chain_for(direction), _ADDRESS_TYPES[version]
         rates = f"denied-rates-{direction}-v{version}"
         sets.append(_dynamic_set(table, rates, [address.number], address.length))
         limit = {"limit": {"rate": NEW_FLOWS_PER_MINUTE, "per": "minute", "burst": NEW_FLOWS_BURST}}
         # This statement also acts as a condition: the rule stops there if the pod has exceeded its limit.
-        is_within_rate = _update(rates, field(protocol, SUBJECT[direction]), limit)
+        is_within_rate = _update(rates, field(ip_header, SUBJECT[direction]), limit)
         for has_port in (True, False):
             flows = _flow_set(direction, version, has_port)
-            fields = [field(protocol, "saddr"), field(protocol, "daddr"), meta("l4proto")]
+            fields = [field(ip_header, "saddr"), field(ip_header, "daddr"), meta("l4proto")]
             types = [address.number, address.number, _PROTOCOL_TYPE]
             if has_port:
                 fields.append(field("th", "dport"))
@@ -135,7 +141,7 @@ def copy_flows(kernel: NftSocket) -> list[Message]:
             + attribute(_ELEM_EXPIRATION, int(expiration * 1000).to_bytes(8))
             + nested(_ELEM_EXPR, _counter(count))
             for key, count, expiration in _members(kernel, name)
-            if expiration >= 1  # Linux's ``nft_set_elem_init`` would take 0 for the whole timeout
+            if expiration >= 1  # Linux's ``nft_set_elem_init`` would replace 0 with the full timeout
         ]
         requests += nfnetlink.change_elements(
             NEWSETELEM, _INET, nfnetlink.named_set(POLICY_TABLE, name), members
@@ -161,6 +167,7 @@ def _counter(packets: int) -> bytes:
 
 
 def _update(name: str, key: Expression, statement: Expression) -> Expression:
+    """nft's ``update @name { key statement }``: add the key or renew its timeout, and run the statement."""
     return {"set": {"op": "update", "set": f"@{name}", "elem": key, "stmt": [statement]}}
 
 

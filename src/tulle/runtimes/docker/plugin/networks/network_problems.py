@@ -1,4 +1,8 @@
-"""The messages of ``status`` for a Docker engine whose containers cannot use the cluster's networks."""
+"""The messages of ``status`` for a Docker engine whose containers cannot use the cluster's networks.
+
+A ``ListedNetwork`` is a network as Docker lists it, and a ``Network`` the cluster's definition. ``records``
+has what the driver has stored about each Docker network, under Docker's network ID (``record.ident``).
+"""
 
 from collections.abc import Collection, Iterable
 from ipaddress import IPv4Network
@@ -19,22 +23,23 @@ from tulle.runtimes.docker.plugin.socket.responder import NOT_READY
 
 
 def renamed_network(name: str, here: str, listed: Collection[ListedNetwork]) -> Problem:
-    """The cluster's network ``name`` is called ``here`` in this engine."""
-    named, first = {network.name: network for network in listed}, ""
+    """The cluster's network ``name`` is called ``here`` in this engine, where ``name`` was taken."""
+    by_name = {network.name: network for network in listed}
     facts = f"Docker here has a network {name} of its own, so the {name} of all hosts is called {here}."
     # For a Compose service, `network connect` would add no service name, and last only until its next update.
-    if name in named and (project := compose_project(named[name].labels)):
+    if name in by_name and (project := compose_project(by_name[name].labels)):
         remedy = (
             f"To move the project {project} to it, set `driver: tulle` in its file, and run"
             " `docker compose down` and then `docker compose up -d` in its directory"
         )
         return Problem(Code.NETWORK_RENAMED, facts, remedy)
-    if here in named and named[name].overlaps(named[here]):
-        first = (
+    disconnect = ""
+    if here in by_name and by_name[name].overlaps(by_name[here]):
+        disconnect = (
             f"`docker network disconnect {shell_word(name)} CONTAINER`, because they have the same"
             " addresses, and then "
         )
-    remedy = f"To join that, run {first}`docker network connect {shell_word(here)} CONTAINER`"
+    remedy = f"To join that, run {disconnect}`docker network connect {shell_word(here)} CONTAINER`"
     return Problem(Code.NETWORK_RENAMED, facts, remedy)
 
 
@@ -54,9 +59,12 @@ def duplicate_network(network: ListedNetwork, error: Exception) -> Problem:
 def stray_containers(
     networks: Collection[ListedNetwork], records: NetworkRecords, endpoints: Iterable[Endpoint]
 ) -> list[Problem]:
-    """The isolated networks with containers that started before the network was recovered."""
-    affected = {endpoint.docker_network_id for endpoint in endpoints if not endpoint.network.isolated}
-    affected &= {record.ident for record in records.all() if record.scope is Scope.ISOLATED}
+    """A problem for each isolated network that has containers on the shared network.
+
+    They started before tulle had recovered the network's lost record (``network_recovery``).
+    """
+    used_as_shared = {endpoint.docker_network_id for endpoint in endpoints if not endpoint.network.isolated}
+    affected = used_as_shared & {record.ident for record in records.all() if record.scope is Scope.ISOLATED}
     return [
         Problem(
             Code.NETWORK_SPLIT,
@@ -73,6 +81,7 @@ def second_addresses(records: NetworkRecords, endpoints: Iterable[Endpoint]) -> 
     """The problem, if containers have a second address that other hosts cannot reach. With ``--no-dns``,
     the host is no gateway, so Docker routes containers through docker_gwbridge.
     """
+    # The networks whose default gateway should be the host.
     routed = {record.ident for record in records.all() if record.routed}
     if not any(endpoint.docker_network_id in routed for endpoint in endpoints):
         return []
@@ -112,7 +121,7 @@ def unstable_addresses(listed: ListedNetwork, network: Network) -> Problem:
         " were created with this network's ID, as by Compose before 2.30 for an external network, remove them"
         " instead (`docker compose down`)"
     )
-    if keeps_dockers_ipam(listed, network):
+    if keeps_dockers_ipam(listed, network):  # tulle would not take over even if the containers stopped
         remedy = (
             "give its containers here fixed addresses (ipv4_address, --ip), or create the network again"
             " with `tulle network create`"
@@ -141,7 +150,7 @@ def refused_removal(name: str, error: Exception) -> Problem:
 
 async def subnet_shortage(engine: DockerClient, subnets: Collection[IPv4Network]) -> list[Problem]:
     """The problem, if the cluster's networks leave this engine too few subnets for new networks."""
-    held = len(DOCKER) - count_free(subnets)
+    held = len(DOCKER) - count_free(subnets)  # ``DOCKER`` has the subnets of Docker's default pools
     if held <= MAX_HELD or (await engine.info()).default_address_pools:
         return []
     facts = f"tulle networks hold {held} of Docker's {len(DOCKER)} subnets, so new networks may fail."
@@ -153,6 +162,7 @@ async def subnet_shortage(engine: DockerClient, subnets: Collection[IPv4Network]
 
 
 def ignored_options(networks: Collection[ListedNetwork]) -> list[Problem]:
+    """A problem for each option of Docker's bridge driver that only concerns the bridge device."""
     return [
         Problem(
             Code.SETTING_IGNORED,
