@@ -62,6 +62,10 @@ class MeshView:
     """The state of the mesh from which the tables are computed.
 
     Equal views give equal tables: ``routes`` is compared by identity, but follows from ``connections``.
+
+    Five fields map peers to hops. ``hop_for`` takes a route's hop from the first of these that applies:
+    ``recent``, ``direct_paths``, ``relays``, ``hops``. The fifth, ``direct``, fills the table of the same
+    name, and gives an outage its direct hop.
     """
 
     me: PeerName
@@ -91,16 +95,20 @@ class MeshView:
         """The hop for frames to this peer, if the mesh's route goes over the neighbour ``via``."""
         if peer in self.recent:
             return self.recent[peer]
-        if via != peer and peer in self.direct_paths:
+        is_relayed = via != peer
+        if is_relayed and peer in self.direct_paths:
             return self.direct_paths[peer]
-        if via != peer and via in self.relays:
+        if is_relayed and via in self.relays:
             return self.relays[via]
         return self.hops.get(via)
 
 
 @dataclass(frozen=True, slots=True)
 class _LastView:
-    """Parts of the previous view, kept for outages. ``direct`` includes recently lost links."""
+    """Parts of the previous view, from which a peer's outage is made when the peer becomes unreachable.
+
+    ``direct`` has the last known kernel tunnel to each reachable peer, even if its link has closed since.
+    """
 
     reachable: frozenset[PeerName] = frozenset()
     short_ids: Mapping[PeerName, ShortId] = field(default_factory=dict)
@@ -132,9 +140,11 @@ class Forwarding:
         self.outages = Outages(self.tables, now.mono)
         self._last = _LastView()
         self._awaiting_link = Kept[Hop](RESTART)
-        """Working kernel hops to hosts that are back in the mesh, but so far only over relays."""
+        """Working kernel hops to hosts that are back in the mesh, but so far only over relays. Each is kept
+        until the host is no longer relayed, for at most ``RESTART`` seconds."""
         self._still_announced: dict[PeerName, Hop] = {}
-        """Kernel hops of closed links that the other end still announces, and so still uses."""
+        """Kernel hops of closed links that the other end still announces, and so still uses. They come from
+        ``MeshView.recent``, and outlast it."""
         self._computed_for: MeshView | None = None
         """The view from which the tables were computed; None if they must be computed again."""
 
@@ -159,10 +169,7 @@ class Forwarding:
         answering = self.outages.answering_hops(now.mono)  # hops that return echoes; read before the removal
         owners = {short_id: name for name, short_id in view.short_ids.items()}
         returned = self.outages.remove_returned(owners, reachable)  # the direct hop of each removed outage
-        # A peer may only seem to be back because of old reports, and vanish again: keep its address.
-        known = {**returned, **self._last.direct}
-        direct = {name: hop for name, hop in known.items() if name in reachable}
-        self._last = _LastView(reachable, view.short_ids, view.connections, {**direct, **view.direct})
+        self._remember(view, reachable, returned)
         has_rejoined_mesh = len(reachable) > 1 and view.is_complete
         if has_rejoined_mesh:  # the previous daemon's routes over relays could loop now
             self.outages.remove_unnamed_distant()
@@ -171,6 +178,15 @@ class Forwarding:
             hop_in_use = None if short_id is None else self.tables.routes.get(short_id)
             if hop in answering and hop == hop_in_use:
                 self._awaiting_link.put(name, hop, now.mono)
+
+    def _remember(
+        self, view: MeshView, reachable: frozenset[PeerName], returned: Mapping[PeerName, Hop]
+    ) -> None:
+        """Make this view ``_last``. ``returned``: the direct hops of the outages that have just ended."""
+        # A peer may only seem to be back because of old reports, and vanish again: keep its address.
+        known = {**returned, **self._last.direct}
+        earlier = {name: hop for name, hop in known.items() if name in reachable}
+        self._last = _LastView(reachable, view.short_ids, view.connections, direct={**earlier, **view.direct})
 
     def _with_kept_hops(self, view: MeshView) -> MeshView:
         """The view with the kernel hops that still work although their link is closed.
@@ -181,8 +197,9 @@ class Forwarding:
         """
 
         def is_useful(name: PeerName, hop: Hop) -> bool:
-            is_relayed = view.routes.unicast.get(name, name) != name
-            return is_relayed and hop.may_pass(self._allowed)
+            next_hop = view.routes.unicast.get(name)  # None if the host is unreachable
+            is_relayed = next_hop not in (None, name)
+            return is_relayed and hop.may_pass(self._allowed)  # it sends no forbidden cleartext
 
         for name, hop in list(self._awaiting_link.values.items()):
             if not is_useful(name, hop):
@@ -193,6 +210,7 @@ class Forwarding:
             if is_useful(name, hop) and name not in view.direct and view.me in view.connections[name]
         }
         kept = self._still_announced | self._awaiting_link.values
+        # In ``direct_paths``, these hops take precedence over the mesh's route (``hop_for``).
         return replace(view, direct={**kept, **view.direct}, direct_paths={**view.direct_paths, **kept})
 
     def learn(self, host: Outage) -> bool:
@@ -285,7 +303,11 @@ def build(view: MeshView, outages: tuple[Outage, ...], before: Tables = NO_TABLE
 
 
 class _Builder:
-    """Computes one set of tables: the next hop to each host, and our place in each host's broadcast tree."""
+    """Computes one set of tables: the next hop to each host, and our place in each host's broadcast tree.
+
+    A child in a tree is a pair of its short id and our hop to it. A *leaf* is a child that the mesh's own
+    trees lack, and that is added here: a host without a daemon, or a recent neighbour.
+    """
 
     def __init__(self, view: MeshView, outages: tuple[Outage, ...], before: Tables) -> None:
         self._view = view
@@ -348,13 +370,16 @@ class _Builder:
             return host.route
         if host.name in self._view.direct_paths:
             return self._view.direct_paths[host.name]
-        relay = self._relay_to(host)  # usually the host itself
-        if relay.direct is not None:
-            return relay.direct
-        # The live neighbour of the relay that is nearest to us, and our next hop to it.
-        nearest = self._broadcast_trees.nearest(frozenset((self._view.me,)), relay.neighbours)
+        entry = self._relay_to(host)  # where frames leave the live hosts: usually at the host itself
+        if entry.direct is not None:
+            return entry.direct
+        # ``nearest``: its live neighbour that is nearest to us, if any. ``via``: our next hop to that
+        # neighbour; None if there is no such neighbour, or if we are that neighbour.
+        nearest = self._broadcast_trees.nearest(
+            start=frozenset((self._view.me,)), candidates=entry.neighbours
+        )
         via = None if nearest is None else self._view.routes.unicast.get(nearest)
-        if via in self._view.relays:
+        if via in self._view.relays:  # that neighbour may forward only frames that the sleeve has encrypted
             return None  # end-to-end encryption needs the host's daemon, and the relay must not read frames
         # If no live host is its neighbour, keep the last route: relays without a daemon still forward.
         last = self._before.routes.get(host.short_id, host.route)
@@ -433,7 +458,7 @@ class _Builder:
         if not recent:
             return {}
         return {
-            source: [child for child in tree.children if child[0] in recent]
+            source: [(child, hop) for child, hop in tree.children if child in recent]
             for source, short_id in self._ids.items()
             if (tree := self._before.trees.get(short_id)) is not None
         }
@@ -444,9 +469,11 @@ class _Builder:
         if host.name is None:  # ``host.fed`` has these sources, from the previous daemon's tables
             ids = {**self._ids, me: self._before.self_id}  # its kernel knows our previous short id
             return [source for source, short_id in ids.items() if short_id in host.fed]
-        # Each of the host's neighbours sends its own broadcasts itself, and that includes this host.
-        sources = self._broadcast_trees.sources_for_leaf(host.neighbours) - host.neighbours
-        return sources | (host.neighbours & {me})
+        # Each of the host's neighbours sends its own broadcasts itself, and that includes us. Of the other
+        # sources, we serve those in whose trees we are the host's parent.
+        distant_sources = self._broadcast_trees.sources_for_leaf(host.neighbours) - host.neighbours
+        own_broadcasts = host.neighbours & {me}
+        return distant_sources | own_broadcasts
 
     def _tree_without_daemon(self, host: Outage) -> Tree | None:
         """Our position in the tree of a source without a daemon.
@@ -456,6 +483,8 @@ class _Builder:
         view, relay = self._view, self._relay_to(host)
         if host.name is None or relay.neighbours.isdisjoint(self._live):
             return host.tree
+        # Its broadcasts enter the live hosts at these neighbours. If we are one of them, we have no live
+        # parent, and get the frames directly.
         position = self._broadcast_trees.position_from(relay.neighbours)
         parent_hop = relay.direct if position.parent is None else view.hops.get(position.parent)
         if parent_hop is None:
@@ -484,7 +513,7 @@ def _uses_wireguard(hop: Hop | None) -> bool:
 def _distinct(children: list[tuple[ShortId, Hop]], parent: HopId | None) -> tuple[tuple[ShortId, Hop], ...]:
     """These children without repetitions and without the parent, up to the limit of the kernel's tables."""
     by_id: dict[HopId, tuple[ShortId, Hop]] = {}
-    for child in children:
-        if child[1].id != parent:
-            by_id.setdefault(child[1].id, child)
+    for short_id, hop in children:
+        if hop.id != parent:
+            by_id.setdefault(hop.id, (short_id, hop))
     return tuple(sorted(by_id.values(), key=lambda child: child[0])[:MAX_CHILDREN])

@@ -1,13 +1,16 @@
 """Keeps forwarding frames to hosts whose daemon is down, because their kernels still serve their containers.
 
-An entry keeps the host's last route and broadcast tree, so its containers stay reachable while the daemon
-restarts. It expires ``SILENCE`` (60 s) after the last echo reply from the host's kernel. If the mesh expects
-no connection to the host any more, for example after a failed handshake, the entry expires after ``RESTART``
-(10 s) despite the replies. That is enough time for a restart.
+An entry (``Outage``) keeps the host's last route and broadcast tree, so its containers stay reachable while
+the daemon restarts. It expires at the earlier of two times:
+
+- ``SILENCE`` (60 s) after the last echo reply from the host's kernel.
+- ``RESTART`` (10 s) after the host has become *unexpected*: its kernel replies, but the mesh expects no
+  connection to it any more, for example after a failed handshake. That is enough time for a restart.
 
 Entries come from three sources: a peer becomes unreachable, another host reports an outage, or this daemon
 starts and finds the host in the previous daemon's tables. Those tables have only short ids, so such an entry
-has no ``name``, which is the peer ID. It is *unnamed*.
+has no ``name``, which is the peer ID. It is *unnamed*. A host that was not our neighbour has no ``direct``
+hop, and is *distant*.
 """
 
 import math
@@ -32,7 +35,8 @@ class Outage(msgspec.Struct):
     name: PeerName | None
     """None if the host is only known from an earlier daemon's tables."""
     heard: float
-    """When its kernel last answered an echo if ``has_replied`` is set, and otherwise when the wait began."""
+    """The time from which ``SILENCE`` runs: its last echo reply if ``has_replied`` is set, and otherwise the
+    start of the wait for a reply."""
     neighbours: frozenset[PeerName] = frozenset()
     direct: Hop | None = None
     """The tunnel straight to that host, if we were its neighbour."""
@@ -53,7 +57,7 @@ class Outage(msgspec.Struct):
 
     @property
     def expiry(self) -> float:
-        """When it is forgotten unless it answers."""
+        """When it is forgotten. An echo reply postpones that, unless the host is unexpected."""
         return min(self.heard + SILENCE, self.unexpected + RESTART)
 
 
@@ -84,7 +88,8 @@ class Outages:
             for short_id in ids
         }
         self._given_up: set[PeerName] = set()
-        """Hosts that were removed or are not expected back. Other hosts' reports about them are ignored."""
+        """Hosts that a user has removed, or that have expired as unexpected. Other hosts' reports about them
+        are ignored until they are reachable again."""
 
     def add(self, host: Outage) -> None:
         """A host has left the mesh."""
@@ -129,7 +134,7 @@ class Outages:
         if host.direct is None or expects(host.direct.remote_ip):  # only neighbours can be unexpected
             host.unexpected = math.inf
         else:
-            host.unexpected = min(host.unexpected, now)
+            host.unexpected = min(host.unexpected, now)  # keep the time of the first such reply
         return host
 
     def answering_hops(self, now: float) -> set[Hop]:
@@ -219,6 +224,7 @@ def _matches(host: Outage, name: PeerName, ip: str | None) -> bool:
 
 
 def _is_back_or_replaced(host: Outage, owner: PeerName | None, reachable: frozenset[PeerName]) -> bool:
+    """``owner`` is the peer that has the host's short id now; None if no peer has it."""
     if host.name in reachable or owner in reachable:
         return True
     return host.name is not None and owner is not None and owner != host.name  # its short id was reused

@@ -1,8 +1,11 @@
 """Chooses where in the address range to ask for a block of adjacent addresses, and where to lend one.
 
-There are two cases. A permanent host asks for a whole piece of the reserve, which gives it another address on
-an isolated network (``networks.address_choice``). An ephemeral host borrows small blocks from permanent hosts
-(``ephemeral_blocks``).
+There are two cases:
+
+- A permanent host asks for a block in the reserve. Some addresses of an isolated network each correspond to a
+  whole block there, so owning another block lets the host allocate another such address
+  (``networks.address_choice``).
+- An ephemeral host borrows small blocks from permanent hosts (``ephemeral_blocks``).
 """
 
 from ipaddress import IPv4Network
@@ -31,6 +34,7 @@ class BlockRequests:
         """
         double = 2 * size  # the other peer gives half of what is asked for
         blocks = []
+        # A span is a contiguous range of one owner. Its candidate is the last aligned block in it.
         for span in self._owned.ring.free_spans(network_range(within), self._peers.reachable):
             end = (span.range.end // double) * double  # rounded down
             if span.free >= double and end - double >= span.range.start:
@@ -54,7 +58,8 @@ class BlockRequests:
         """
         owned, reserve = self._owned, self._reserve
         if reserve is None or wanted.start >= network_range(reserve).start:
-            return wanted
+            return wanted  # there is no reserve, or ``wanted`` lies entirely in it
+        # The reserve is the end of the address range, so this is the part of ``wanted`` outside of it.
         outside = Range(wanted.start, min(wanted.end, network_range(reserve).start))
         if owned.first_free(outside) is None and self._space_requests.is_out_of_reach(outside, owned.ring):
             address = owned.first_free(wanted)

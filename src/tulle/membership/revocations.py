@@ -11,6 +11,10 @@ For example, B revokes C, and A then revokes B. B's revocation is void now, so C
 has listed B's revocation in ``knew``. In that case B's revocation is *confirmed*, and C stays revoked.
 
 Hosts are identified by their public keys. Lists of hosts have only a ``mark``, the first bytes of each key.
+The type ``Marks`` is a set of such marks, or of revocation ids in ``knew``.
+
+``rank`` returns a sort key for a host key: lower is more senior. ``owner`` is the operator's optional owner
+key, which outranks all hosts and is always trusted.
 """
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -61,10 +65,14 @@ def revocation_ids(revocations: Iterable[Revoked]) -> bytes:
 def _trusted_after(
     revocation: Revoked, revocations: Sequence[Revoked], admissions: Sequence[Admitted], owner: bytes
 ) -> Marks:
-    """The marks of the hosts that are trusted after this revocation."""
-    victim = mark(revocation.key)
-    trusted: set[bytes] = {mark(owner), mark(revocation.by), *(revocation.stay - {victim})}
-    proofs = {revocation.id, victim}  # an author whose ``knew`` has one of these knew of the revocation
+    """The marks of the hosts that are trusted after this revocation.
+
+    A statement is *informed* if its author knew of this revocation.
+    """
+    target = mark(revocation.key)
+    trusted: set[bytes] = {mark(owner), mark(revocation.by), *(revocation.stay - {target})}
+    # A statement is informed if its ``knew`` has one of these. Version 0.3.3 lists the target, not the id.
+    proofs = {revocation.id, target}
 
     def is_trusted_and_informed(statement: Revoked | Admitted) -> bool:
         return mark(statement.by) in trusted and not proofs.isdisjoint(statement.knew)
@@ -75,7 +83,7 @@ def _trusted_after(
     while size < len(trusted) + len(proofs):
         size = len(trusted) + len(proofs)
         proofs |= {later.id for later in filter(is_trusted_and_informed, revocations)}
-        trusted |= {mark(later.key) for later in filter(is_trusted_and_informed, admissions)} - {victim}
+        trusted |= {mark(later.key) for later in filter(is_trusted_and_informed, admissions)} - {target}
     return frozenset(trusted)
 
 
@@ -93,28 +101,28 @@ def considered(revocations: Iterable[Revoked], rank: Callable[[bytes], Any]) -> 
 def valid_revocations(
     revocations: Iterable[Revoked], admissions: Iterable[Admitted], rank: Callable[[bytes], Any], owner: bytes
 ) -> dict[Revoked, Marks]:
-    """The valid revocations, each with the marks of the hosts that are trusted after it.
-
-    ``rank``: lower is more senior. The ``owner`` key is always trusted.
-    """
+    """The valid revocations, each with the marks of the hosts that are trusted after it."""
     remaining = sorted(revocations, key=lambda revocation: (rank(revocation.by), revocation.key))
-    informed = [admission for admission in admissions if admission.knew]
-    trusted = {revocation: _trusted_after(revocation, remaining, informed, owner) for revocation in remaining}
+    later = [admission for admission in admissions if admission.knew]  # signed after some revocation
+    trusted = {revocation: _trusted_after(revocation, remaining, later, owner) for revocation in remaining}
     authors = {revocation.by for revocation in remaining}
     untrusted = {  # for each revocation, the authors of revocations that it does not trust
         revocation: {by for by in authors if mark(by) not in trusted[revocation]} for revocation in remaining
     }
-    # Each round accepts the revocations whose authors are not disputed. If all authors are disputed, it
-    # accepts the revocation of the most senior author. It then drops the revocations of the authors that the
+    # An author is *disputed* if a remaining revocation does not trust it. Each round accepts the revocations
+    # whose authors are not disputed. If all are, as when two hosts revoke each other, it accepts the first
+    # revocation, whose author is the most senior. It then drops the revocations of the authors that the
     # accepted revocations do not trust.
     valid: dict[Revoked, Marks] = {}
     while remaining:
         disputed = set[bytes]().union(*(untrusted[revocation] for revocation in remaining))
         accepted = [revocation for revocation in remaining if revocation.by not in disputed] or remaining[:1]
         valid |= {revocation: trusted[revocation] for revocation in accepted}
-        void = set[bytes]().union(*(untrusted[revocation] for revocation in accepted))
+        void_authors = set[bytes]().union(*(untrusted[revocation] for revocation in accepted))
         remaining = [
-            revocation for revocation in remaining if revocation not in valid and revocation.by not in void
+            revocation
+            for revocation in remaining
+            if revocation not in valid and revocation.by not in void_authors
         ]
     return valid
 
@@ -122,8 +130,8 @@ def valid_revocations(
 def confirmed_revocations(revocations: Iterable[Revoked], valid: Mapping[Revoked, Marks]) -> list[Revoked]:
     """The void revocations whose targets stay revoked, because the revocation that voided them lists them.
 
-    Only the target of a confirmed revocation applies. Its author, who is not trusted, can still change the
-    rest of the statement.
+    Of a confirmed revocation, only the target applies, and not the list of hosts that stay. The id covers
+    only author and target, so the untrusted author can still change the rest of the statement.
     """
     void = {invalid.id: invalid for invalid in revocations if invalid not in valid}
     if not void:

@@ -1,14 +1,16 @@
 """Detects dead mesh connections: sends heartbeats, probes suspect links, and closes connections that time
 out.
 
-A *probe* asks the other daemon for a heartbeat. While the reply is overdue, the link is *silent*, and its
-peer is dialled at its other addresses. A probe can have one of two further purposes, each with a flag on the
-link:
+A *probe* asks the other daemon for a heartbeat. It has two deadlines. After the first, the link is
+*silent*: it stays open, but counts as ``stale``, so its peer is dialled at its other addresses. After the
+second, the link times out and is closed.
 
-- ``may_hang``: the peer's kernel carries frames, but its daemon may hang. Routes avoid the link while it is
-  silent.
-- ``may_be_dropped``: a router may have forgotten the TCP connection. If the link becomes silent, its own
-  address is dialled again too.
+A probe can have one of two further purposes, each with a flag on the link:
+
+- ``may_hang``, set by ``Mesh`` before it calls ``probe``: the peer's kernel carries frames, but its daemon
+  may hang. Routes avoid the link while it is silent.
+- ``may_be_dropped``, set by ``check_dropped``: a router may have forgotten the TCP connection. If the link
+  becomes silent, its own address is dialled again too.
 
 Any data that arrives on the link ends the silence, and clears both flags.
 """
@@ -49,10 +51,11 @@ class Liveness:
         reply."""
         if link.is_native:
             assert link.peer is not None
-            extra = self._load.extra_exchange_timeout
+            for_load = self._load.extra_exchange_timeout  # extra seconds while this host is overloaded
             # With ``may_hang``, silence changes the routes. So it must not result from our own overload.
-            extra_silence = extra if link.may_hang else 0.0
-            link.probe(now, self._lifecycle.peer_timeouts.seconds(link.peer) + extra, extra_silence)
+            extra_silence = for_load if link.may_hang else 0.0
+            timeout = self._lifecycle.peer_timeouts.seconds(link.peer) + for_load
+            link.probe(now, seconds=timeout, extra_silence=extra_silence)
             self._links.schedule(link)
             self._wake(link)
 
@@ -65,6 +68,7 @@ class Liveness:
         if link.may_be_dropped or link.state is not LinkState.ESTABLISHED or not link.is_native:
             return False
         link.may_be_dropped = True
+        # With infinite ``seconds``, the probe does not shorten the link's timeout.
         link.probe(now, seconds=math.inf, extra_silence=self._load.extra_exchange_timeout)
         self._links.schedule(link)
         self._wake(link)
@@ -96,13 +100,17 @@ class Liveness:
         self._wake(link)
         if link.silent and not was_silent:
             self._links.update_stale()
-            self._connector.refresh_soon(now)
+            self._connector.refresh_soon(now)  # it dials the peers of stale links
             self._redial_if_dropped(link, now)
             self._topology_updates.link_changed(link, now)
 
     def _extend_timeout(self, link: Link, is_late: bool, now: Instant) -> bool:
-        """Give a silent peer more time if the cause is probably on this host. Returns whether it gets any."""
-        all_links_seem_dead = not self._links.not_stale
+        """Give a silent peer more time if the cause is probably on this host. Returns whether it gets any.
+
+        ``Link.extend`` succeeds only once for each handshake or period of silence.
+        """
+        peers_with_working_link = self._links.not_stale
+        all_links_seem_dead = not peers_with_working_link
         if link.is_up and self._connector.plan.is_partial and all_links_seem_dead:
             return link.extend(now, _CUT_OFF_SECONDS)
         if is_late or self._load.is_overloaded:
@@ -119,5 +127,6 @@ class Liveness:
             self._lifecycle.duplicate_expired(link, now)
         else:
             if link.peer is not None and link.hello is not None:
+                # If the same process connects again, it gets a longer timeout.
                 self._lifecycle.peer_timeouts.gave_up(link.peer, link.hello.uid)
             self._lifecycle.close(link, f"no data arrived for {now.mono - link.last_heard:.0f} s", now)

@@ -75,4 +75,5 @@ class Snapshot:
         self._paused_until = now + _PAUSE + _PAUSE_PER_NAME * sum(len(host.names) for host in hosts.values())
         new = {(KIND, str(peer)): msgspec.json.encode(host) for peer, host in hosts.items()}
         old, self._on_disk = self._on_disk, new
-        return [Save(*key, new.get(key)) for key in old | new if old.get(key) != new.get(key)]
+        changed = [key for key in old | new if old.get(key) != new.get(key)]
+        return [Save(*key, new.get(key)) for key in changed]  # the value None deletes a record

@@ -88,6 +88,7 @@ class Departures:
         return blake2b(known, digest_size=16).digest()
 
     def compare(self, theirs: bytes, fine: bool, sender: PeerName, now: Instant) -> Keys | None:
+        """The departures to send to ``sender``: all if the digests differ, as a hash does not show which."""
         return NO_KEYS if theirs == self.digest(fine, now) else frozenset(self._left)
 
     def merge(self, dialect: str, payload: bytes, sender: PeerName, broadcast: bool, now: Instant) -> Merged:
@@ -103,7 +104,8 @@ class Departures:
             peer, seconds = PeerName(departure.name), min(60.0 * departure.minutes, SEARCH)
             if self._add(peer, departure.uid, seconds, now):
                 fresh.add(peer)
-        return Merged(frozenset(PeerName(departure.name) for departure in valid), frozenset(fresh))
+        peers = frozenset(PeerName(departure.name) for departure in valid)
+        return Merged(received=peers, fresh=frozenset(fresh))
 
     def receive(self, dialect: str, payload: bytes, src: PeerName, now: Instant) -> None:
         """Ignored: this channel sends nothing to single peers."""
@@ -111,7 +113,8 @@ class Departures:
     def _add(self, peer: PeerName, uid: int, seconds: float, now: Instant) -> bool:
         """Store a departure for so many seconds, and return whether it was stored.
 
-        Of two departures of one host, all hosts keep the departure with the greater UID.
+        Of two departures of one host, all hosts keep the departure with the greater UID. UIDs are random, so
+        that need not be the later departure, but all hosts choose alike.
         """
         if self._left.get(peer, 0) >= uid or (peer not in self._left and len(self._left) >= _MAX_HOSTS):
             return False

@@ -22,7 +22,11 @@ from tulle.node.parts import Parts
 
 
 class OutageTracker:
-    """Updates the outages in ``forwarding``, and calls ``changed`` when the tables must be computed again."""
+    """Updates the outages in ``forwarding``, and calls ``changed`` when the tables must be computed again.
+
+    An outage from the previous daemon's tables has no peer ID. ``watch.name_of`` then looks the ID up by the
+    host's address, and returns None if that fails.
+    """
 
     def __init__(
         self,
@@ -44,16 +48,20 @@ class OutageTracker:
         Such a host could be the revoked host with another peer ID, so its tunnel must not outlast its daemon.
         Returns whether an outage was dropped.
         """
-        if self._members is None or not self._members.view.sets.revoked:
+        if self._members is None:  # an unauthenticated cluster
+            return False
+        membership = self._members.view
+        if not membership.sets.revoked:  # the keys of all revoked hosts
             return False
         has_forgotten = False
         for host in self._forwarding.without_daemon():
-            if (name := self._watch.name_of(host)) is not None and self._members.view.key_of(name) is None:
+            if (name := self._watch.name_of(host)) is not None and membership.key_of(name) is None:
                 address = None if host.direct is None else host.direct.remote_ip
                 has_forgotten |= self._forwarding.forget(name, address)
         return has_forgotten
 
     def _is_in_mesh(self, peer: PeerName) -> bool:
+        """Whether gossip reaches this peer, even if frames do not."""
         return peer == self._mesh.self_name or peer in self._mesh.routes.unicast_all
 
     def answered(self, short_id: ShortId, expects: Callable[[str], bool], now: Instant) -> None:
@@ -78,11 +86,11 @@ class OutageTracker:
     def learn(self, now: Instant) -> int:
         """Add the outages that other hosts have reported, which this host may have lost in a restart.
 
-        Returns the number of reports.
+        Returns the number of reports, even ignored ones. The node counts them as events that it has handled.
         """
         reported = self.channel.collect()
         for host in reported:
-            if host.name is None or host.name in self._watch.former_members:
+            if host.name is None or host.name in self._watch.former_members:  # revoked or removed
                 continue
             if self._mesh.self_name in host.neighbours:
                 host.direct = self._former_hop(host, host.name, now)
@@ -108,4 +116,5 @@ class OutageTracker:
             return None  # "%": a link-local IPv6 address with its interface
         if config.password is None or config.trusts(address[0]):  # frames to it are not encrypted
             return Hop(address[0], BY_ROUTE)  # the kernel's routing table chooses the local address
+        # It expects encrypted frames, so open a WireGuard path to it.
         return self._direct_paths.rejoin(peer, host.short_id, UdpAddress(*address), now)

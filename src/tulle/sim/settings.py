@@ -70,11 +70,11 @@ class Settings:
 
     def addresses(self, number: int, families: str = "46") -> tuple[str, ...]:
         """The addresses of host ``number`` with these IP versions: "4", "6" or "46"."""
-        has = "6" if number in self.ipv6 else "4"
+        own_families = "6" if number in self.ipv6 else "4"
         if number in self.both:
-            has = "46"
+            own_families = "46"
         by_family = {"4": self._ipv4(number)[0], "6": f"fd00::{number:x}"}
-        return tuple(by_family[family] for family in has if family in families)
+        return tuple(by_family[family] for family in own_families if family in families)
 
     def interfaces(self, number: int) -> list[Interface]:
         """The addresses of host ``number`` as it sees them, with their subnets."""
@@ -84,14 +84,17 @@ class Settings:
         ]
 
     def _ipv4(self, number: int) -> tuple[str, int]:
-        """The underlay address of host ``number``, and its prefix length."""
+        """The underlay address of host ``number``, and its prefix length.
+
+        Behind NAT, the address ends in its site's number, as in "192.168.1.2@3", because sites may have the
+        same subnet. Only the simulator sees that suffix, and ``without_site`` removes it.
+        """
         for index, site in enumerate(self.sites, 1):
             if site.subnet and number in site.hosts:
                 subnet = IPv4Network(site.subnet)
                 # Each change of address moves a host past all hosts of its site, to an unused address.
                 position = site.hosts.index(number) + len(site.hosts) * self.readdressed.count(number)
                 address = subnet[2 + position]  # hosts begin at .2
-                # Behind NAT, the site's number makes an address unique.
                 ip = f"{address}@{index}" if site.kind else str(address)
                 return ip, subnet.prefixlen
         return ip_of(number), 8

@@ -47,7 +47,9 @@ class Arguments(NamedTuple):
     """The user's arguments for Compose, which may come in any order.
 
     ``common`` are the options that must precede ``up``, and ``options`` those that follow it. Each option is
-    its name, and its value if it has one.
+    a tuple of its name, and its value if it has one. For example, ``web --build -f a.yaml`` gives::
+
+        common=[("-f", "a.yaml")], options=[("--build",)], services=["web"]
     """
 
     common: list[tuple[str, ...]]
@@ -62,7 +64,7 @@ class Arguments(NamedTuple):
                 parsed.services.append(word)
                 continue
             for option in _split(word):
-                if len(option) == 1 and option[0] in _WITH_VALUE:
+                if len(option) == 1 and option[0] in _WITH_VALUE:  # its value is the next word
                     if (value := next(rest, None)) is None:
                         raise click.UsageError(f"{option[0]} needs a value")
                     option = option[0], value
@@ -76,17 +78,21 @@ class Arguments(NamedTuple):
         return parsed
 
     def values(self, *names: str) -> list[str]:
+        """The values of the ``common`` options with any of these names."""
         return [option[1] for option in self.common if option[0] in names]
 
     def compose(self) -> list[str]:
+        """The start of a Compose command, up to its subcommand."""
         return [*docker.compose_command(), *(word for option in self.common for word in _words(option))]
 
     def up(self, services: Sequence[str]) -> list[str]:
         """The Compose command that starts only these services. It omits ``--scale`` for other services,
         because Compose would fail."""
-        kept = (
-            each for each in self.options if each[0] != "--scale" or each[1].partition("=")[0] in services
-        )
+
+        def scales_other_service(option: tuple[str, ...]) -> bool:  # as in ("--scale", "web=3")
+            return option[0] == "--scale" and option[1].partition("=")[0] not in services
+
+        kept = (option for option in self.options if not scales_other_service(option))
         options = [word for option in kept if option != ("-d",) for word in _words(option)]
         return [*self.compose(), "up", "-d", "--no-deps", *options, *services]
 
@@ -133,11 +139,11 @@ def up(session: Session, dry_run: bool, as_json: bool, words: tuple[str, ...]) -
         preview=dry_run,
     )
     plan = _placement(session, body, selected)
-    unscaled = [name for name in selected if project.services[name].is_scaled_to_zero]
-    here = [each.service for each in plan.services if each.is_here and each.service not in unscaled]
+    scaled_to_zero = [name for name in selected if project.services[name].is_scaled_to_zero]
+    here = [each.service for each in plan.services if each.is_here and each.service not in scaled_to_zero]
     command = arguments.up(here) if here else []
     with text_output(as_json):
-        _show(plan, unscaled, command, dry_run)
+        _show(plan, scaled_to_zero, command, dry_run)
     status = 0
     removed = [replica.name for replica in plan.remove]  # a dry run reports what it would remove
     if not dry_run:
@@ -154,8 +160,9 @@ def _read_project(arguments: Arguments) -> tuple[docker.Project, list[str]] | No
     """The project, and the services that `up` would start. None if Compose has failed, and has said why."""
     config = [*arguments.compose(), "config", "--format", "json"]
     projects = []
-    # Read the whole project, and then the specified services, if any. These may enable profiles, and the
-    # other services may share volumes with them.
+    # If the user has specified services, read the project twice. Only the read with their names has the
+    # profiles that they enable. Only the read without names has the other services, which may share volumes
+    # with them.
     selections = [[], arguments.services] if arguments.services else [[]]
     for named in selections:
         done = docker.run(*config, *named, check=False)
@@ -166,7 +173,7 @@ def _read_project(arguments: Arguments) -> tuple[docker.Project, list[str]] | No
     whole, selected = projects[0], projects[-1]
     merged = docker.Project(whole.name, selected.services | whole.services, whole.volumes | selected.volumes)
     if not any(option[0] == "--no-deps" for option in arguments.options):
-        return merged, list(selected.services)
+        return merged, list(selected.services)  # ``config`` has added their dependencies
     return merged, arguments.services or list(selected.services)
 
 
@@ -187,6 +194,11 @@ def project_directory(arguments: Arguments) -> str:
 
 
 def _placement(session: Session, body: PlacementBody, selected: Sequence[str]) -> Plan:
+    """Ask the daemon where the project's services belong, and keep the part about the ``selected`` ones.
+
+    The plan's ``remove`` lists this host's replicas of services that are ready on another host. With
+    ``body.preview``, the daemon remembers nothing about the request.
+    """
     try:
         plan = msgspec.convert(
             session.client.post("services", "placement", body=msgspec.to_builtins(body)), Plan
@@ -200,19 +212,16 @@ def _placement(session: Session, body: PlacementBody, selected: Sequence[str]) -
     )
 
 
-def _show(plan: Plan, unscaled: Sequence[str], command: Sequence[str], dry_run: bool) -> None:
+def _show(plan: Plan, scaled_to_zero: Sequence[str], command: Sequence[str], dry_run: bool) -> None:
     for warning in plan.warnings:
         note(f"warning: {warning}")
-    rows = [
-        (each.service, "-", "left out: the Compose file scales it to 0")
-        if each.service in unscaled
-        else (
-            each.service,
-            ", ".join(host + " (here)" * (host == plan.host) for host in each.hosts) or "-",
-            each.reason,
-        )
-        for each in plan.services
-    ]
+    rows: list[tuple[str, str, str]] = []
+    for each in plan.services:
+        if each.service in scaled_to_zero:
+            rows.append((each.service, "-", "left out: the Compose file scales it to 0"))
+        else:
+            hosts = ", ".join(f"{host} (here)" if host == plan.host else host for host in each.hosts)
+            rows.append((each.service, hosts or "-", each.reason))
     say_table([("SERVICE", "HOST", "REASON"), *rows])
     if not command:
         say("no service belongs to this host")

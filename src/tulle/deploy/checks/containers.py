@@ -1,4 +1,12 @@
-"""Checks which clients would lose access to this host's containers, because labels are read more strictly."""
+"""Checks which clients would lose access to this host's containers, because labels are read more strictly.
+
+This code belongs to the new release, and runs before the upgrade. "Now" and "the daemon" refer to the
+previous release, which a ``RunningHost`` describes. Its ``containers`` are all stored containers, even
+stopped ones, and ``attached`` has the daemon's report about each container that is connected now.
+
+A decision has a ``problem`` if the container's rules cannot apply as written, for example because the label's
+key is misspelt.
+"""
 
 from collections.abc import Iterator
 
@@ -46,6 +54,7 @@ problem code, but the text of a released version cannot change."""
 def effective_rules(host: RunningHost) -> Iterator[tuple[ContainerInfo, Decision]]:
     """The connected containers, each with the allow rules that this release would give it."""
     stored = PolicyStore(host.records, keep=lambda _: None)
+    # The sidecars with the label tulle.allow, by the container whose network namespace they use.
     sidecars = {each.network_of: each for each in host.containers.values() if has_own_rules(each.labels)}
     for ident, row in host.attached.items():
         container = host.containers.get(ident) or ContainerInfo(
@@ -64,6 +73,7 @@ def narrower_rules(host: RunningHost) -> Iterator[Finding]:
         accepts_nothing = enforced == []  # so it cannot lose a client
         if decision.access is not Access.BY_RULES or accepts_nothing:
             continue
+        # Two changes are reported: an open container gets rules, or its rules cannot apply as written.
         if enforced is None or decision.problem is not None:
             now = "all connections" if enforced is None else ", ".join(enforced)
             reason, remedy = decision.problem or (
@@ -123,5 +133,6 @@ def exempt_without_ebpf(host: RunningHost) -> Iterator[Finding]:
 
 
 def _from_before_0_16(host: RunningHost) -> list[ContainerInfo]:
+    """The containers that 0.16 has recorded as older than itself, and so exempts from some rules."""
     exempt = msgspec.json.decode(host.stored("daemon", "containers-before-0.16") or b"[]", type=set[str])
     return [container for container in host.containers.values() if container.id in exempt]

@@ -35,7 +35,7 @@ async def limit(core: Core, request: ConnectRequest, endpoint: Endpoint) -> None
     def limit_egress() -> None:
         qdiscs.limit_rate(socket.if_nametoindex(endpoint.interface), request.egress_rate)
 
-    path = core.kernel.path
+    path = core.kernel.path  # only a ``KernelPath`` has eBPF programs on the veths
     try:
         if request.egress_rate:
             await netns_lookup.run_inside(endpoint.container, limit_egress)
@@ -61,7 +61,8 @@ def problems(pods: Iterable[Pod]) -> list[Problem]:
                 f"remove it from {chain.file}: tulle applies the bandwidth annotations itself",
             )
         )
-    # The runtime passes the annotations only if tulle, and Multus if it calls tulle, have the capability.
+    # The runtime passes the annotations only if all ``callers`` declare the capability. These are the CNI
+    # configuration's entries for tulle itself, and for Multus if it calls tulle.
     lacking = [entry for entry in chain.callers if not cni_files.has_capability(entry, "bandwidth")]
     limited = next((pod for pod in pods if pod.has_bandwidth_limit), None) if lacking else None
     if limited is not None:

@@ -78,7 +78,7 @@ async def prepare_launch(
     await asyncio.to_thread(cni_files.prepare)
     records = store.load()
     peers = stored.read(records, stored.PEERS, list[str]) or []
-    if (ring := restore(records, UNKNOWN_PEER).ring) is not None:
+    if (ring := _stored_ring(records)) is not None:
         options = replace(options, ipalloc_range=_range_of(ring))
     return replace(
         options,
@@ -114,7 +114,7 @@ async def _ask_cluster(
 ) -> tuple[LaunchOptions, list[Save]]:
     """Retry ``_read_cluster`` until it succeeds, unless the stored state suffices for a start."""
     known_password = stored.read(records, stored.PASSWORD, str)
-    can_start = known_password is not None and restore(records, UNKNOWN_PEER).ring is not None
+    can_start = known_password is not None and _stored_ring(records) is not None
     pause = FIRST_PAUSE
     while True:
         try:
@@ -135,15 +135,17 @@ async def _read_cluster(
 ) -> tuple[LaunchOptions, list[Save]]:
     """Read the password, and the peers and the ring unless they are stored. Raises ApiError and UserError.
 
-    Returns the completed options, and the records to store.
+    ``known_password`` is the stored password; None at the node's first start. Returns the completed options,
+    and the records to store. ``_ask_cluster`` handles an ApiError; any other UserError ends the launch.
     """
     is_first_start = known_password is None
     if is_first_start and await _is_new_cluster(client, options):
         await password.prepare_for_new_cluster(client)
     changes = [stored.record(stored.PASSWORD, await password.read_or_create(client, known_password))]
     if is_first_start and not await _has_other_peers(client, options):
-        changes.append(Save(*REFUSES_WEAVE_NET))  # only a migration from Weave Net needs its peers
-    has_ring = restore(records, UNKNOWN_PEER).ring is not None
+        # Store the option that refuses Weave Net peers. Only a migration from Weave Net needs them.
+        changes.append(Save(*REFUSES_WEAVE_NET))
+    has_ring = _stored_ring(records) is not None
     if has_ring and stored.read(records, stored.PEERS, list[str]) is not None:
         return options, changes
     nodes = [found async for page, _ in client.pages(NODES, Node, {}) for found in page]
@@ -183,11 +185,12 @@ async def _choose_addressing(
     cluster = cluster_ranges.ClusterRanges()  # Kubernetes' own ranges; read only if a new range is needed
     if ring is None or registry.NEW_RANGE_ENTRY in config_map.data:
         cluster = await cluster_ranges.read(client, nodes, options.nickname)
-    requested = None
+    requested = None  # the new range that the ConfigMap requests, if any
     try:
         requested = await requested_range(config_map, cluster, options)
     except UserError as error:
         log.warning("%s in the ConfigMap is ignored: %s", registry.NEW_RANGE_ENTRY, error)
+    # The pods' IP families are fixed with the first ring. Until then, they follow the cluster's own ranges.
     families = cluster.families if ring is None else config_map.data.get(registry.FAMILIES_ENTRY, DUAL_STACK)
     changes = [stored.record(stored.FAMILIES, families)]
 
@@ -225,7 +228,8 @@ async def _check_routes(pod_range: IPv4Network, bridge: str, nodes: Sequence[Nod
     This is checked only before the range is fixed for all nodes. A node that joins later starts despite such
     routes, and reports them.
     """
-    if overlap := await route_conflicts.hidden_part(pod_range, bridge, FLANNEL.routes_through):
+    # ``hidden_part`` describes a route that would hide pods. At first, it ignores flannel's routes.
+    if overlap := await route_conflicts.hidden_part(pod_range, bridge, ignores=FLANNEL.routes_through):
         raise UserError(
             f"{overlap}; reboot this node if a former pod network has left that route, or else set"
             f" {installation.range_setting()} and kube-proxy's clusterCIDR to another range"
@@ -242,12 +246,17 @@ async def _has_other_peers(client: Client, options: LaunchOptions) -> bool:
     These are Weave Net peers, or hosts that the user has specified. The node then keeps the default range
     that they use, and votes with them in the IPAM bootstrap.
     """
-    if options.peers or options.chosen_bootstrap is not None:
+    if options.peers or options.chosen_bootstrap is not None:  # the user has set peers or --ipalloc-init
         return True
     query = {"fieldSelector": f"metadata.name={registry.WEAVE_NAME}"}
     pages = [page async for page, _ in client.pages(client.own("configmaps"), KeyValues, query)]
     return any(registry.weave_nodes(found) for page in pages for found in page)
 
 
+def _stored_ring(records: Sequence[Record]) -> Ring | None:
+    """The IPAM ring in the state file, if any. It is read without knowing this host's peer ID."""
+    return restore(records, UNKNOWN_PEER).ring
+
+
 def _range_of(ring: Ring) -> IPv4Network:
-    return IPv4Network(written(ring.range))
+    return IPv4Network(written(ring.range))  # ``written`` gives the CIDR notation

@@ -125,28 +125,37 @@ def departed_peers(
 class Nodes:
     """Watches the Nodes and the ConfigMap, for this module's work and for the other parts of the feature.
 
-    ``registry.only`` is the ConfigMap; None if it is missing or not read yet. A peer's host name is the name
-    of its Node.
+    ``_connect`` makes the mesh dial the other Nodes' addresses. ``_reconcile`` writes this node's
+    entries in the ConfigMap, and reclaims the addresses of departed peers.
+
+    ``self.registry`` is the watch of the ConfigMap, and the bare ``registry`` is the module. The ConfigMap
+    itself is ``self.registry.only``; None if it is missing or not read yet. A watch ``is_complete`` once it
+    has listed its objects, and ``is_current`` only while changes arrive.
+
+    A Node's ``key`` is its name, which is also the host name of its peer.
     """
 
     def __init__(self, core: Core, client: Client) -> None:
         self._restart = core.restart
-        # This peer's ID and its Node's UID, as stored. A different UID shows that the Node was recreated.
+        # This peer's ID and its Node's UID, as stored. It ``has_ended`` if the Node has a new UID, and the
+        # peer is claimed or no longer announced.
         self._registration = stored.read(core.records, stored.REGISTRATION, registry.Registration)
         self._runner, self._addresses, self._client = core.runner, core.addresses, client
         self._hosts, self._name = core.runner.node.hosts, core.options.nickname
         self._nodes_behind_nat = core.options.nodes_behind_nat
         self._config_map_path = f"{client.own('configmaps')}/{registry.NAME}"
         self._targets = stored.read(core.records, stored.PEERS, list[str]) or []  # the other Nodes' addresses
-        self._departed_since: dict[PeerName, float] = {}  # for each of the ``departed_peers``
-        self._stalled_since: dict[tuple[str, str], float] = {}  # for each of the ``_stalled_claims``
+        self._departed_since: dict[PeerName, float] = {}
+        """When each of the ``departed_peers`` was noticed; ``GRACE`` runs from then."""
+        self._stalled_since: dict[tuple[str, str], float] = {}
+        """When each of the ``_stalled_claims`` was noticed; ``CLAIM_REPORT_DELAY`` runs from then."""
         self._compared: tuple[bytes, str] | None = None
         """The ring's digest and the ConfigMap's version for which ``_publish_ring`` had nothing to write."""
         self._address_problems: list[Problem] = []
         self._has_ring_mismatch = False
         self._had_peer = False  # see ``has_joined``
         targets_check = Check("the list of nodes", self._connect)
-        self._check = Check("the ConfigMap of the nodes", self._reconcile, _INTERVAL, pace=0.2)
+        self._check = Check("the ConfigMap of the nodes", self._reconcile, every=_INTERVAL, pace=0.2)
         self.checks = targets_check, self._check
         self.listeners: list[Callable[[], None]] = [self._check.request]
         """Called when a Node or the ConfigMap has changed, and when a watch has become current."""
@@ -159,8 +168,9 @@ class Nodes:
 
         self._nodes = Watch(client, NODES, Node, nodes_changed)
         config_maps = client.own("configmaps")
-        self.registry = Watch(client, config_maps, KeyValues, self._notify, registry.NAME)
-        self._weave_registry = Watch(client, config_maps, KeyValues, self._notify, registry.WEAVE_NAME)
+        self.registry = Watch(client, config_maps, KeyValues, self._notify, name=registry.NAME)
+        # Weave Net's own ConfigMap, which has the Nodes of its peers.
+        self._weave_registry = Watch(client, config_maps, KeyValues, self._notify, name=registry.WEAVE_NAME)
         self.watches = self._nodes, self.registry, self._weave_registry
 
     def _notify(self, _keys: Set[str]) -> None:
@@ -253,12 +263,13 @@ class Nodes:
         if config_map is None or not self._departed_since:
             return set()
         announced, reachable = registry.announced_nodes(config_map), self.reachable()
-        down = self._nodes.objects.keys() - {node for peer, node in announced.items() if peer in reachable}
+        reachable_nodes = {node for peer, node in announced.items() if peer in reachable}
+        unreachable_nodes = self._nodes.objects.keys() - reachable_nodes
         owners = self._addresses.allocator.ring.owners  # a claim is complete once its peer owns no range
         return {
             (announced[peer], claimant)
             for peer in self._departed_since.keys() & announced.keys() & owners
-            if (claimant := config_map.data.get(registry.claim_entry(peer), "")) in down
+            if (claimant := config_map.data.get(registry.claim_entry(peer), "")) in unreachable_nodes
         }
 
     def _connect(self) -> None:
@@ -267,17 +278,18 @@ class Nodes:
             return
         wanted, invalid = peer_addresses(self.all, self._name)
         # With --nodes-behind-nat, ``node_routes`` reports duplicate InternalIPs, so check only annotations.
-        dialled = (
+        must_be_unique = (
             node for node in self.all if node.metadata.annotations.peer_address or not self._nodes_behind_nat
         )
-        self._address_problems = invalid + shared_addresses(dialled)
+        self._address_problems = invalid + shared_addresses(must_be_unique)
         if wanted != self._targets:
-            node = self._runner.node
-            node.forget(sorted({*self._targets} - {*wanted}), now(), keep_members=False)
-            node.connect(sorted({*wanted} - {*self._targets}), replace=False, now=now())
-            node.keep(stored.record(stored.PEERS, wanted))
+            host = self._runner.node  # tulle's state machines, not a Kubernetes Node
+            removed, added = {*self._targets} - {*wanted}, {*wanted} - {*self._targets}
+            host.forget(sorted(removed), now(), keep_members=False)  # discovery must not dial them either
+            host.connect(sorted(added), replace=False, now=now())
+            host.keep(stored.record(stored.PEERS, wanted))  # saves it in the state file
             self._targets = wanted
-            self._runner.pump()
+            self._runner.pump()  # carries out the effects of these calls
 
     async def _reconcile(self) -> None:
         config_map, own = self.registry.only, self._nodes.objects.get(self._name)
@@ -330,7 +342,8 @@ class Nodes:
 
     async def _publish_address(self) -> None:
         """Publish this node's address among the pods, for policies that admit a node by its InternalIP."""
-        address = next((str(held.ip) for held in self._addresses.held_by(EXPOSED_HOST)), None)
+        own_addresses = self._addresses.held_by(EXPOSED_HOST)  # the holder that stands for the host itself
+        address = next((str(held.ip) for held in own_addresses), None)
         await self.publish(registry.address_entry, address)
 
     async def publish(self, entry: Callable[[PeerName], str], value: str | None) -> None:
@@ -346,7 +359,7 @@ class Nodes:
     async def write_ring(self, ring: Ring, config_map: KeyValues) -> bool:
         """Replace the copy of the ring. False if the ConfigMap has changed since ``config_map``."""
         entries = {registry.RING_ENTRY: registry.ring_text(ring)}
-        if registry.RING_ENTRY not in config_map.data:
+        if registry.RING_ENTRY not in config_map.data:  # the pods' IP families are fixed with the first ring
             entries[registry.FAMILIES_ENTRY] = self._families
         return await self._client.update(self._config_map_path, entries, config_map.metadata.resource_version)
 
@@ -364,15 +377,19 @@ class Nodes:
         self._stalled_since = {
             claim: self._stalled_since.get(claim, moment) for claim in self._stalled_claims()
         }
-        for peer in sorted(peer for peer, since in self._departed_since.items() if moment - since >= GRACE):
+        due = sorted(peer for peer, since in self._departed_since.items() if moment - since >= GRACE)
+        for peer in due:
             # A watch can be stale without knowing it, so the API server is asked again.
             node = await self._client.get(f"{NODES}/{announced[peer]}", Node)
-            if peer in departed_peers(announced, self.reachable(), {node.key} if node else set()):
+            if peer in departed_peers(announced, self.reachable(), nodes={node.key} if node else set()):
                 await self._remove(peer, announced[peer], config_map)
 
     async def _remove(self, peer: PeerName, node: str, config_map: KeyValues) -> None:
         """Take the next step of removing a departed peer: 1. claim it, 2. take its ranges, 3. delete its
         entries.
+
+        ``node`` is the name of the peer's Node. Each call takes at most one step, which it derives from the
+        ring and the ConfigMap.
 
         Step 3 waits while another ring may still list the peer as an owner: the ConfigMap's copy, or the ring
         of an owner that is unreachable now.
@@ -381,7 +398,7 @@ class Nodes:
         members, copy = self._runner.node.members, registry.ring_in(config_map)
         claim, announcement = registry.claim_entry(peer), registry.peer_entry(peer)
         claimant = config_map.data.get(claim)
-        is_member = members is not None and peer in members.view.keys
+        is_member = members is not None and peer in members.view.keys  # it has a member's host key
         if peer in owners and claimant != self._name:  # step 1; if another Node has claimed it, wait
             if claimant not in self._nodes.objects:  # no claim, or its claimant was deleted too
                 # Also announce a Weave Net peer: step 3 deletes only the claims of announced peers.
@@ -399,7 +416,7 @@ class Nodes:
             )
         elif owners <= self.reachable() and (copy is None or peer not in copy.owners):  # step 3
             removed = announcement, claim, registry.address_entry(peer), registry.flannel_entry(peer)
-            await self._client.update(self._config_map_path, dict.fromkeys(removed))
+            await self._client.update(self._config_map_path, dict.fromkeys(removed, None))  # None deletes
 
     def reachable(self) -> set[PeerName]:
         return self._hosts.connected()

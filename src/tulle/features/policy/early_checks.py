@@ -4,6 +4,9 @@ TCX programs (the eBPF hook of Linux 6.6), and tc filters with a lower priority 
 filter. If such a program accepts a packet, tulle's filter is skipped (``sch_handle_ingress`` in Linux 6.12's
 net/core/dev.c). So on the veths that have such a program, tulle attaches its checks in front of it, with TCX
 (``host/bpf/early_checks.h``). The other tool still sees every packet that the checks accept.
+
+tulle's *main program* forwards the frames, and stays where it is. So a frame then passes the checks, the
+other tool's program, and the main program. A *hook* is one direction of one veth.
 """
 
 import asyncio
@@ -45,8 +48,8 @@ class _Change(NamedTuple):
 class EarlyChecks:
     """Scans the veths for other tools' programs, and attaches or detaches the checks. A ``reconciler.Part``.
 
-    ``path`` returns the current data path. ``preceded`` is called when another tool's program gets in front
-    on an endpoint's veth.
+    ``path`` returns the current data path; only a ``KernelPath`` has eBPF programs. ``preceded`` is called
+    when another tool's program gets in front on an endpoint's veth.
     """
 
     def __init__(
@@ -59,7 +62,7 @@ class EarlyChecks:
         self._filters_changed = True
         """tc filters are read only after a netlink notification. TCX has none, so each scan reads it."""
         self._next_scan = 0.0
-        self._has_tcx = True
+        self._has_tcx = True  # until the kernel refuses to attach the checks
 
     async def differences(self, complete: bool) -> list[Difference]:
         """The hooks that the reconciler must repair. ``complete``: also read the tc filters again."""
@@ -72,10 +75,17 @@ class EarlyChecks:
             self._next_scan = time.monotonic() + len(veths) * _PAUSE_PER_CONTAINER
             current = {direction: hook_order.id_of(fd) for direction, fd in path.early_checks.items()}
             changes = await asyncio.to_thread(self._scan, list(veths), current)
-            for hook in changes.keys() - self._changes.keys():
+            newly_found = changes.keys() - self._changes.keys()
+            for hook in newly_found:
                 if changes[hook].attach and (endpoint := self._endpoints.with_index(hook.ifindex)):
                     self._preceded(endpoint)
             self._changes = changes
+
+        def must_report(hook: _Hook) -> bool:
+            # A kernel without TCX cannot attach the checks, so the difference stays in ``status``. Most
+            # filters are harmless, so only the veths of containers with allow rules are reported there.
+            return self._has_tcx or bool(path.container_maps.guard.rules_at(hook.ifindex))
+
         return [
             Difference(
                 "program",
@@ -84,9 +94,7 @@ class EarlyChecks:
                 partial(self._restore, hook, change),
             )
             for hook, change in self._changes.items()
-            # A kernel without TCX cannot attach the checks, so the difference stays in ``status``. Most
-            # filters are harmless, so only the veths of containers with allow rules are reported there.
-            if hook.ifindex in veths and (self._has_tcx or path.container_maps.guard.rules_at(hook.ifindex))
+            if hook.ifindex in veths and must_report(hook)
         ]
 
     def _scan(self, ifindexes: Sequence[int], current: Mapping[Direction, int]) -> dict[_Hook, _Change]:
@@ -98,15 +106,16 @@ class EarlyChecks:
             self._filters_changed = False
         changes, name_of = {}, cache(hook_order.name_of)
         for hook in hooks:
-            attached = hook_order.tcx_programs(*hook)
+            attached = hook_order.tcx_programs(*hook)  # their ids, in the order in which they run
             own_checks = [program for program in attached if name_of(program) == EARLY_CHECKS[hook.direction]]
-            others = [name_of(program) for program in attached if program not in own_checks]
+            # The names of the remaining programs: other tools', and possibly tulle's main program.
+            remaining = [name_of(program) for program in attached if program not in own_checks]
             # The checks are needed if another tool's program runs before tulle's main program.
             main_program = veth_programs.NAMES[hook.direction]
-            if main_program in others:  # it is attached with TCX here
-                is_needed = others[0] != main_program
+            if main_program in remaining:  # it is attached with TCX here
+                is_needed = remaining[0] != main_program
             else:  # it is a tc filter, which runs after all TCX programs
-                is_needed = bool(others) or hook in self._behind_filter
+                is_needed = bool(remaining) or hook in self._behind_filter
             is_first = attached[:1] == [current[hook.direction]]
             attach = is_needed and not is_first
             keeps_first = is_needed and is_first
@@ -122,7 +131,7 @@ class EarlyChecks:
         try:
             await asyncio.to_thread(_apply, hook, change, os.dup(path.early_checks[hook.direction]))
         except OSError as error:
-            if error.errno == errno.EINVAL:
+            if error.errno == errno.EINVAL:  # the kernel has no TCX
                 self._has_tcx = False
                 raise UserError(
                     f"that needs Linux 6.6; give its tc filter a priority above {PRIORITY}"

@@ -20,6 +20,11 @@ from tulle.text import some_of
 
 
 class Pinning:
+    """``directory`` knows the hosts and the owners of data. ``channel`` has all hosts' container records.
+
+    Only ``labels.own`` applies: the labels that the user has set, without those of the image.
+    """
+
     def __init__(self, directory: Directory, channel: ContainersChannel) -> None:
         self._directory, self._channel = directory, channel
 
@@ -31,9 +36,10 @@ class Pinning:
         replicas = recorded(self._channel.of_project(labels.project))
         hosts = {each.host for each in replicas if each.service == labels.service and each.runs}
         hosts.discard(directory.me)
-        if not (names := sorted(host.name for host in map(directory.host, hosts) if not host.has_failed)):
+        names = sorted(host.name for host in map(directory.host, hosts) if not host.has_failed)
+        if not names:  # the service runs on no other host
             return ""
-        command = project_up(container)
+        command = project_up(container)  # "" if the command cannot run here, as without the Compose files
         remedy = f"To start what belongs here, run `{command}`" if command else "Leave it out on this host"
         return (
             f"the service {labels.service} of {labels.project} runs on {some_of(names)}, and its label"
@@ -61,6 +67,7 @@ class Pinning:
         return "run `tulle project up` on a listed host, and then here"
 
     def _is_excluded(self, container: ContainerInfo) -> bool:
+        """Whether it is a Compose service whose label omits this host. ``compose run`` is exempt."""
         labels = container.labels
         if HOSTS not in labels.own or not labels.project or labels.one_off:
             return False

@@ -3,6 +3,10 @@
 ``ends`` resolves the user's two texts, and this module chooses the kind of trace for the pair. If both ends
 are in the cluster, ``path_tester`` tests the path between them. Otherwise, one end is an external client or
 destination, a VPN client, or missing.
+
+A ``Resolved`` end is ``AtContainer``, ``AtHost`` or ``NotFound``, and has the user's ``text``. The first two
+are ``Located``: they have ``locations``, one for each address of each match, and ``first`` is the first of
+these. A ``NotFound`` end may still be outside the cluster.
 """
 
 import asyncio
@@ -91,15 +95,18 @@ class Tracer:
 
     async def _host_network_node(self, report: Report, text: str) -> str:
         """The node of a pod with ``hostNetwork``; "" for anything else."""
-        if "/" not in text:
+        if "/" not in text:  # not NAMESPACE/POD
             return ""
-        return (await self._rpc.try_call(report.router.name, requests.HOST_NETWORK, text))[0] or ""
+        this_host = report.router.name
+        node, _error = await self._rpc.try_call(this_host, requests.HOST_NETWORK, text)
+        return node or ""
 
 
 class _Run:
     """One trace. ``report`` is this host's status report from when the trace began.
 
     ``trace`` tries the special kinds of trace in turn, and each returns None if it does not fit the ends.
+    Where a method of ``Ends`` returns a ``Trace``, the search alone has shown why no packet would arrive.
     """
 
     def __init__(
@@ -176,7 +183,7 @@ class _Run:
     async def _within_cluster(self, start: Located, end: Located) -> Trace:
         source, target = best_pair(start.locations, end.locations)
         if (source.peer, source.address) == (target.peer, target.address):
-            written = end.nearest_name or end.text
+            written = end.nearest_name or end.text  # for ``nearest.NAME``, ``text`` is the chosen replica
             raise UserError(f"{start.text} and {written} are the same; name two containers or hosts")
         path = TracedPath(
             start=as_written(source, start.text),
@@ -206,7 +213,7 @@ class _Run:
         if not start.is_pod or (text, self._packets.port) != api_service() or self._packets.udp:
             return None
         target = f"{text}:{self._packets.port}"
-        backend, _ = await self._rpc.try_call(start.peer, requests.SERVICE, None)
+        backend, _error = await self._rpc.try_call(start.peer, requests.SERVICE, None)  # the local API server
         if backend is None:
             return None
         address, port, is_blocked = backend
@@ -222,19 +229,20 @@ class _Run:
         end = min(ends, key=lambda location: location.network != client.network)  # on its network if possible
         if end.is_host:
             raise UserError(f"{client.name} is a client, and reaches no hosts; name a container")
+        # ``through`` is the host to which the client is connected now; "" if it is not connected.
         peer = next((peer for peer, host in nicknames(self._report).items() if host == client.through), "")
-        gateway = Location(peer=peer, host=client.through, name=client.through)
-        there, hops = await asyncio.gather(
+        vpn_endpoint = Location(peer=peer, host=client.through, name=client.through)
+        server, hops = await asyncio.gather(
             self._external.listening(end, client.address, port, udp),
-            self._tester.hops(gateway, end),
+            self._tester.hops(vpn_endpoint, end),
         )
         start = msgspec.structs.replace(
-            gateway, name=client.name, address=client.address, network=client.network
+            vpn_endpoint, name=client.name, address=client.address, network=client.network
         )
         return from_vpn_client(
             start,
             client.gateways,
-            TracedPath(start=End(gateway), end=there, port=port, udp=udp, version=version, hops=hops),
+            TracedPath(start=End(vpn_endpoint), end=server, port=port, udp=udp, version=version, hops=hops),
         )
 
     async def _egress_steps(self, starts: Sequence[Location], address: str) -> list[Step]:
@@ -245,12 +253,15 @@ class _Run:
         """
         paths: list[list[Step]] = []
         for start in starts if is_ip(address) else ():
-            if not start.is_host and (found := await self._external.exit(self._report, start, address)):
-                gateway = Location(peer=found.peer or start.peer, host=found.host, name=found.host)
+            if start.is_host:
+                continue
+            chosen = await self._external.exit(self._report, start, address)  # its egress gateway, if any
+            if chosen:
+                gateway = Location(peer=chosen.peer or start.peer, host=chosen.host, name=chosen.host)
                 hops = await self._tester.hops(start, gateway)
-                paths.append(
-                    [*through_gateway(start, address, found, hops), *await self._external.egress(gateway)]
-                )
+                to_gateway = through_gateway(start, address, chosen, hops)
+                firewall_drops = await self._external.egress(gateway)
+                paths.append([*to_gateway, *firewall_drops])
         if paths:
             return max(paths, key=len)  # of the container's networks, the one with most to report
         if not starts[0].is_host and (not address or _is_outside_address(self._report, address)):
@@ -263,24 +274,28 @@ class _Run:
             raise UserError(f"{name} is outside the cluster; name a container that should find it")
         query = NameQuery(address=start.address, name=f"{name.rstrip('.')}.")
         found = await self._rpc.call(start.peer, requests.NAMES, query, LOOKUP_TIMEOUT)
-        return external_name(
-            start, name, found, await self._egress_steps([start], min(found.addresses, default=""))
-        )
+        egress = await self._egress_steps([start], address=min(found.addresses, default=""))
+        return external_name(start, name, found, egress)
 
     async def _not_found(self, end: NotFound, other: Resolved) -> Trace:
-        """Why no running container and no host matches one end."""
+        """Why no running container and no host matches one end.
+
+        ``why.problem`` is set if a container matches, but is not connected. Otherwise the end may be a
+        stopped container, or be on an unreachable host.
+        """
         search, text = self._search, end.text
         if not end.why.problem and (stopped := search.recorded.stopped(text)):
             return stopped
         why = await self._with_command(end, other)
-        return missing(text, why, [] if why.problem else await search.others(), search.similar(text))
+        unreachable_hosts = [] if why.problem else await search.others()
+        return missing(text, why, unreachable_hosts, search.similar(text))
 
     async def _with_command(self, end: NotFound, other: Resolved) -> Found:
         """Add the advice how to connect a Docker container to the network of the other end."""
-        why = end.why
+        why = end.why  # its ``peer`` is the host whose Docker Engine has the container, if any
         if not why.peer or isinstance(other, NotFound):
             return why
-        command, _ = await self._rpc.try_call(why.peer, JOIN, (end.text, other.first.network))
+        command, _error = await self._rpc.try_call(why.peer, JOIN, (end.text, other.first.network))
         host = nicknames(self._report).get(why.peer) or why.peer
         return msgspec.structs.replace(why, advice=f"on {host}: run `{command}`") if command else why
 

@@ -32,7 +32,7 @@ class Redirect(NamedTuple):
     gwbridge_if: int
     address: bytes  # the container's address on docker_gwbridge
     gateway: bytes  # the host's address there
-    max_length: int  # longer frames are not handed to ``tulle_if``
+    max_length: int  # longer frames are not handed to ``tulle_if``; a limit only before Linux 5.12
     tulle_mac: bytes
     gwbridge_veth: int  # the index of the host's end of ``gwbridge_if``
 
@@ -42,8 +42,8 @@ class Wanted(msgspec.Struct, frozen=True):
 
     redirect: Redirect | None  # None if the container has no working interface on docker_gwbridge
     bridge_mac: str  # of tulle's bridge on the host
-    hide: bool  # whether to hide the address on docker_gwbridge
-    guard: bool  # whether to restrict that interface to replies
+    hide: bool  # hide the address on docker_gwbridge; False if an exited Docker needs it for a restore
+    guard: bool  # restrict that interface to replies; False if a swarm overlay needs the interface too
     is_starting: bool = False  # the container is starting, and the caller does ``FORGET_EARLY_CLIENTS`` later
 
 
@@ -107,13 +107,13 @@ class Action(Enum):
     ATTACH_ARP_PROGRAMS = auto()  # ARP keeps working for the hidden address
     # The next four are planned again even if they are done, and then do nothing.
     UPDATE_GUARD = auto()  # apply ``Wanted.guard``
-    RESTRICT_IPV6_ROUTE = auto()
+    RESTRICT_IPV6_ROUTE = auto()  # keep Docker's IPv6 default route only for replies, as the guard requires
     EXEMPT_REPLIES = auto()  # replies need not follow a default route that the container has set
     HIDE = auto()  # the address on docker_gwbridge
 
     WRITE_DNAT = auto()
     FORGET_EARLY_CLIENTS = auto()  # conntrack entries from before the DNAT
-    VERIFY_REPLIES = auto()
+    VERIFY_REPLIES = auto()  # fail if a reply program has ended up at the ingress, where it gets no replies
     REMOVE_DNAT = auto()
 
 
@@ -129,7 +129,10 @@ class Reveal(msgspec.Struct, frozen=True):
 
 
 class MarkAsSetUp(msgspec.Struct, frozen=True):
-    """Attach a reply program without settings, which only records that this interface has been handled."""
+    """Attach a reply program without settings, which only records that this interface has been handled.
+
+    ``port_redirect.reconcile`` takes a reply program as proof that the container was set up at its start.
+    """
 
     index: int
 
@@ -149,7 +152,7 @@ def plan(sandbox: Sandbox, wanted: Wanted) -> list[Step]:
     steps: list[Step] = [rp_filter_step]
     if sandbox.must_wait:
         return steps
-    is_new = sandbox.current != redirect
+    is_new = sandbox.current != redirect  # there is none yet, or its settings have changed
     can_reply = all(each.is_at_right_hook and each.settings == redirect for each in sandbox.interfaces)
     needs_programs = is_new or not can_reply
     if needs_programs:
@@ -169,7 +172,8 @@ def plan(sandbox: Sandbox, wanted: Wanted) -> list[Step]:
     if wanted.guard:
         steps.append(Action.RESTRICT_IPV6_ROUTE)
     steps += [Action.EXEMPT_REPLIES, _visibility(sandbox, wanted, to_move, needs_address)]
-    if is_new or not sandbox.has_arp_programs or not sandbox.has_dnat:
+    is_intact = not is_new and sandbox.has_arp_programs and sandbox.has_dnat
+    if not is_intact:
         steps.append(Action.WRITE_DNAT)
         if not wanted.is_starting:
             steps.append(Action.FORGET_EARLY_CLIENTS)
@@ -197,7 +201,7 @@ def _leave_to_bridge(sandbox: Sandbox) -> list[Step]:
     """
     steps: list[Step] = []
     for interface in sandbox.interfaces:
-        if interface.settings:
+        if interface.settings:  # it was part of a redirect, so remove the gateway route of ``_move_routes``
             to_gateway = netlink.overriding_route(interface.index, IPv4Address(interface.settings.gateway))
             steps.append(ChangeRoutes([netlink.route_removal(to_gateway)]))
         if not interface.has_program:
@@ -219,8 +223,8 @@ def _move_routes(sandbox: Sandbox, redirect: Redirect, bridge_mac: str, to_move:
     The default route is added only if it replaces those in ``to_move``, or was lost with a disconnected tulle
     interface. So a default route that the container has replaced or deleted is not restored.
 
-    The route to the gateway is in the local table. In the main table, it would keep Docker from connecting
-    the container to docker_gwbridge again.
+    The route to the gateway is in the local table (``overriding_route``), which comes first. In the main
+    table, it would keep Docker from connecting the container to docker_gwbridge again.
     """
     index, gateway = redirect.tulle_if, IPv4Address(redirect.gateway)
     to_gateway, source = netlink.overriding_route(index, gateway), str(sandbox.interfaces[0].address)
@@ -247,7 +251,7 @@ def _visibility(sandbox: Sandbox, wanted: Wanted, to_move: list[Route], needs_ad
             "create it with `--sysctl net.ipv4.conf.all.rp_filter=0`, or upgrade the kernel",
         )
     # Hiding the address would delete the link's routes. So it stays if a route remains there after
-    # ``_move_routes``, which removes only the routes in ``to_move`` that have Docker's protocol.
+    # ``_move_routes``, which removes only the routes in ``to_move`` that have Docker's ``proto boot``.
     removed = [route for route in to_move if route.protocol == netlink.PROTO_BOOT]
     if any(route not in removed for route in sandbox.gwbridge_routes):
         cause = f"it has added a route through {sandbox.gwbridge_name}"

@@ -4,8 +4,8 @@ The container's conntrack table has the destination from before the redirection.
 of sockets in the container's network namespace: a netlink socket to read that table, and a socket for each
 forwarded query. These query sockets have a mark that exempts them from the redirection.
 
-``client`` is a query's source address and port, as the daemon has received it. ``locate`` finds the tulle
-container with an address.
+``client`` is a query's source address and port, as the daemon has received it. ``kind`` is its socket type,
+for UDP or TCP. ``locate`` returns the endpoint with an address, or None if tulle has no such endpoint.
 """
 
 import asyncio
@@ -45,8 +45,11 @@ _OUTSIDE = {4: "192.0.2.1", 6: "2001:db8::1"}  # addresses that only a default r
 _PROTOCOLS = {socket.SOCK_STREAM: socket.IPPROTO_TCP, socket.SOCK_DGRAM: socket.IPPROTO_UDP}
 _GET = (1 << 8) | 1  # the netlink message that reads one conntrack entry
 _GENERIC = struct.Struct("!BBH")  # ``struct nfgenmsg``: family, version, resource ID
-# The nested attributes of an entry (CTA_* in Linux's nfnetlink_conntrack.h). Each direction, _ORIGINAL and
-# _REPLY, has _ADDRESSES (_SOURCE, _DESTINATION) and _PROTOCOL (_NUMBER, _SOURCE_PORT, _DESTINATION_PORT).
+# The nested attributes of an entry (CTA_* in Linux's nfnetlink_conntrack.h):
+#
+#   _ORIGINAL and _REPLY, the two directions, each with
+#       _ADDRESSES:  _SOURCE, _DESTINATION
+#       _PROTOCOL:   _NUMBER (UDP or TCP), _SOURCE_PORT, _DESTINATION_PORT
 _ORIGINAL, _REPLY = 1, 2
 _ADDRESSES, _PROTOCOL = 1, 2
 _SOURCE, _DESTINATION = {4: 1, 6: 3}, {4: 2, 6: 4}  # by IP version
@@ -113,24 +116,24 @@ class OriginalServers:
         for other failures.
         """
         sockets = await self._sockets_in((container, kind))
-        made = sockets.spare.pop()
+        upstream = sockets.spare.pop()
         try:
             flow = _original(sockets.conntrack, self._resolver, client, _PROTOCOLS[kind])
             if flow.server == self._resolver:
-                made.close()
+                upstream.close()
                 return None
-            server = socket.inet_ntop(made.family, flow.server.packed), flow.port
+            server = socket.inet_ntop(upstream.family, flow.server.packed), flow.port
             if kind is socket.SOCK_DGRAM:
-                made.connect(server)
+                upstream.connect(server)
             else:
                 async with asyncio.timeout(_TIMEOUT):
-                    await asyncio.get_running_loop().sock_connect(made, server)
+                    await asyncio.get_running_loop().sock_connect(upstream, server)
         except BaseException as error:
-            made.close()
+            upstream.close()
             if isinstance(error, OSError) and error.errno in _NO_SERVER:
                 raise ConnectionRefusedError(errno.ECONNREFUSED, error.strerror) from error
             raise
-        return made
+        return upstream
 
     async def flow(self, container: Container, client: Address, kind: socket.SocketKind) -> Flow | None:
         """Where ``client`` had sent its query; None if that is our server, or cannot be found."""
@@ -189,7 +192,10 @@ class OriginalServers:
         self._sockets.clear()
 
     async def _sockets_in(self, key: _Key) -> _OpenSockets:
-        """The sockets that are open in a container. Opens more in a thread if none is spare."""
+        """The sockets that are open in a container. Opens more in a thread if none is spare.
+
+        Concurrent queries wait for the same ``_open``. If they use up its batch, the rest wait for the next.
+        """
         while (sockets := self._sockets.get(key)) is None or not sockets.spare:
             if key not in self._opening:
                 self._opening[key] = asyncio.create_task(self._open(key))
@@ -200,26 +206,26 @@ class OriginalServers:
     async def _open(self, key: _Key) -> None:
         """Open a batch of spare sockets. The first call for a container also opens its conntrack socket."""
         container, kind = key
-        sockets = self._sockets.get(key)
+        existing = self._sockets.get(key)
 
-        def work() -> _OpenSockets:
-            found = sockets or _OpenSockets(NetlinkSocket(NETFILTER))
-            had_spare = bool(found.spare)
+        def open_batch() -> _OpenSockets:
+            sockets = existing or _OpenSockets(NetlinkSocket(NETFILTER))
+            had_spare = bool(sockets.spare)
             try:
-                for _ in range(found.next_batch):
-                    found.spare.append(unredirected_socket(self._resolver.version, kind))
+                for _ in range(sockets.next_batch):
+                    sockets.spare.append(unredirected_socket(self._resolver.version, kind))
             except OSError:
                 if not had_spare:  # otherwise the waiting query can use a spare socket
                     raise
-            return found
+            return sockets
 
         try:
             async with self._threads:
-                opened = await netns_lookup.run_inside(container, work)
+                opened = await netns_lookup.run_inside(container, open_batch)
         finally:
             del self._opening[key]
         opened.next_batch = min(2 * opened.next_batch, _MAX_SPARE)
-        if sockets is None:
+        if existing is None:
             self._sockets[key] = opened
             asyncio.get_running_loop().call_later(_KEPT_FOR, self._close_unused, key)
 
@@ -276,8 +282,9 @@ def _original(
     entry = dict(attributes(body[_GENERIC.size :]))
     original = dict(attributes(entry[_ORIGINAL]))
     address = dict(attributes(original[_ADDRESSES]))[_DESTINATION[version]]
-    found = dict(attributes(original[_PROTOCOL]))
-    port, source_port = (int.from_bytes(found[end][:2]) for end in (_DESTINATION_PORT, _SOURCE_PORT))
+    original_ports = dict(attributes(original[_PROTOCOL]))
+    port = int.from_bytes(original_ports[_DESTINATION_PORT][:2])
+    source_port = int.from_bytes(original_ports[_SOURCE_PORT][:2])
     return Flow(ip_address(address), port, source_port)
 
 

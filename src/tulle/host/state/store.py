@@ -90,7 +90,8 @@ class Store:
         except OSError as error:
             raise StorageError(f"{self.path.parent} cannot be used for state: {error.strerror}") from error
         self._known: dict[tuple[str, str], bytes] = {}
-        """All committed records, by kind and key."""
+        """All committed records, by kind and key. With this copy, ``commit`` skips unchanged records, and
+        ``_restore_files`` writes the files again."""
         self._is_new = not os.path.lexists(self.path)  # whether this object creates the file
         try:
             self._connection, self._is_exclusive = self._open()
@@ -99,7 +100,8 @@ class Store:
             self._release()
             raise
         self._file_ids = self._identify_files()
-        """The result of ``_identify_files`` for the open files. It changes if they are replaced."""
+        """The result of ``_identify_files`` when the files were opened; () while they await restoring. If
+        ``_identify_files`` returns something else later, they were deleted or replaced."""
         self._repairs: list[str] = []
         """The messages for the next ``check_files``."""
 
@@ -284,7 +286,11 @@ class Store:
                 self._connection.execute("ROLLBACK")
 
     def _open(self) -> tuple[sqlite3.Connection, bool]:
-        """The connection, and whether it is exclusive, because the disk is full."""
+        """The connection, and whether it is exclusive, because the disk is full. Raises StorageError.
+
+        It first opens the file normally, or a new file if the old one is damaged. If that fails because the
+        disk is full, it opens the existing file in exclusive mode.
+        """
         try:
             if path_exists(self.path) and self.path.stat().st_size == 0:
                 self.notes.append(f"{self.path} is empty, so this daemon starts without its saved state")

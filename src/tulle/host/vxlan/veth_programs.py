@@ -3,10 +3,17 @@
 The programs continue without the daemon. If another tool adds a qdisc to a veth, the qdisc stays, and the
 bypass is told to send that veth's frames through it (``VethEgress``).
 
-The daemon calls ``install`` before it brings a new veth up. Netlink notifications also keep track of all
-veths, for two purposes. A veth that appears without the programs gets them a little later: this is the
-*fallback*. And the reconciler learns which veths other tools have changed, without reading them all. After
-lost notifications, ``install_on_all`` reads all veths.
+A veth gets its programs in one of three ways:
+
+- Normally, the daemon calls ``install`` before it brings a new veth up.
+- A veth that appears without the programs gets them a little later: this is the *fallback*.
+- If another tool removes them, or changes the veth's settings, ``describe`` gives the veth to the reconciler.
+
+The last two follow netlink notifications, so that they need not read all veths. After lost notifications,
+``install_on_all`` does read them all.
+
+The imported ``veth_programs`` (``host.bpf``) attaches a single program, as a tc filter or with TCX, the eBPF
+hook of Linux 6.6. Integer arguments called ``veth`` or ``index`` are interface indexes.
 """
 
 import asyncio
@@ -55,10 +62,10 @@ class _VethState(msgspec.Struct):
     """
 
     name: str = ""
-    is_installed: bool = False  # otherwise it waits for the fallback
+    is_installed: bool = False  # this daemon has attached its programs; otherwise it waits for the fallback
     is_misconfigured: bool = False  # down, off the bridge, or with another MTU, for example
-    is_filtered: bool = False  # the bridge does not forward all frames to it
-    has_lost_program: bool = False
+    is_filtered: bool = False  # it lacks ``_PORT_OPTIONS``, so the bridge does not forward all frames to it
+    has_lost_program: bool = False  # a tc filter, possibly tulle's, was removed after the installation
 
 
 class VethPrograms:
@@ -202,6 +209,7 @@ class VethPrograms:
             self._check.request()
 
     def _missed(self) -> None:
+        """Notifications were lost, so let the fallback read all veths."""
         self._must_read_all = True
         self._check.request()
 

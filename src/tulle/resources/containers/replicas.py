@@ -35,7 +35,11 @@ class Replica(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
 
 def recorded(records: Iterable[ContainerRecord]) -> list[Replica]:
-    """The Compose replicas in gossiped records. Sidecars, and jobs that ran only briefly, have no record."""
+    """The Compose replicas in gossiped records. Sidecars, and jobs that ran only briefly, have no record.
+
+    Only Docker's and Podman's containers have a ``runtime``. A second copy is never ready: another host has
+    the data of its service, so it has no DNS names.
+    """
     return [
         Replica(
             host=record.host,
@@ -74,11 +78,13 @@ def service_rows(
     replicas: Iterable[Replica], claims: Iterable[Claim], hosts: Mapping[PeerName, Host]
 ) -> list[ServiceRow]:
     """One row for each service that has a container or one of these claims, sorted by project and service."""
-    found: dict[tuple[str, str], tuple[list[Replica], list[Claim]]] = {}
+    found: dict[tuple[str, str], tuple[list[Replica], list[Claim]]] = {}  # by project and service
     for replica in replicas:
-        found.setdefault((replica.project, replica.service), ([], []))[0].append(replica)
+        members, _ = found.setdefault((replica.project, replica.service), ([], []))
+        members.append(replica)
     for claim in claims:
-        found.setdefault((claim.project, claim.service), ([], []))[1].append(claim)
+        _, owned = found.setdefault((claim.project, claim.service), ([], []))
+        owned.append(claim)
     return [
         ServiceRow(
             project=project,

@@ -23,7 +23,8 @@ class Finder:
         self._domain = domain
 
     async def _find(self, text: str) -> Inspected | None:
-        """The container that a user means. Docker also matches id prefixes that are too short for tulle."""
+        """The container that a user means. Docker also matches id prefixes that are too short for tulle
+        (``abbreviates``), so its result is checked. Docker's container names begin with "/"."""
         found = await self._engine.find(text)
         return found if found and (found.name == f"/{text}" or abbreviates(text, found.id)) else None
 
@@ -139,14 +140,24 @@ def own_name(container: Inspected, domain: str) -> str:
     """The container's default name in our ``domain``.
 
     That is its host name (``--hostname``, ``--domainname``), if that can be in our domain, or its container
-    name, as on Docker's own networks. Raises UserError if the result is not a valid host name.
+    name, as on Docker's own networks. For a container ``web`` and the domain ``tulle.internal``::
+
+        no host name                    web.tulle.internal.
+        --hostname db                   db.tulle.internal.
+        --hostname a.db.tulle.internal  a.db.tulle.internal.
+        --hostname db.example.com       web.tulle.internal.
+
+    Raises UserError if the result is not a valid host name.
     """
     config = container.config
-    # Docker's default is the short ID.
-    chosen = config.hostname if config.hostname != container.id[:12] else ""
-    full = f"{config.hostname}.{config.domainname}" if config.domainname and config.hostname else chosen
-    if is_under(full, domain):
-        return complete(full, domain)
-    host = full.strip(".")
-    is_single_label = host != "" and "." not in host
-    return of_container(host if is_single_label else container.name.removeprefix("/"), domain)
+    if config.domainname and config.hostname:
+        hostname = f"{config.hostname}.{config.domainname}"
+    elif config.hostname == container.id[:12]:  # Docker's default, so the user has chosen none
+        hostname = ""
+    else:
+        hostname = config.hostname
+    if is_under(hostname, domain):
+        return complete(hostname, domain)
+    label = hostname.strip(".")
+    is_single_label = label != "" and "." not in label
+    return of_container(label if is_single_label else container.name.removeprefix("/"), domain)

@@ -1,12 +1,18 @@
 """Writes Podman's containers into the inventory.
 
-An entry has a ``namespace`` only while tulle has connected it. A *storage* is a set of Podman's directories,
-with its own database.
+Podman's files are read in two ways:
 
-A container is read before it is connected, so it is never reachable without its network policy. Podman
-reports nothing afterwards, so its database and its health logs are polled while it has containers. A pod is
-one entry, under the id of its infra container: it has the pod's labels, and is ready if all its services
-are. A Compose container stays for as long as Podman has it, because its project reserves its DNS names.
+- ``connecting`` reads a container before it is connected, so it is never reachable without its network
+  policy. An entry has a ``namespace`` only while tulle has connected it.
+- Podman reports nothing afterwards, so ``_poll`` reads its database and its health logs while it has
+  containers. The poll also lists some containers that are not connected: those with labels for Compose, tulle
+  or Traefik, and *sidecars*, which use the network namespace of another entry (``network_of``).
+
+A pod is one entry, under the id of its infra container: it has the pod's labels, and is ready if all its
+services are. A Compose container stays for as long as Podman has it, because its project reserves its DNS
+names.
+
+A *storage* is a set of Podman's directories, with its own database.
 """
 
 import asyncio
@@ -53,10 +59,10 @@ class _Snapshot(NamedTuple):
     version: Sequence[object]  # changes with the database; empty if it has no files
     containers: Sequence[tuple[Config, State, Networks]]
     """Those that run or have Compose labels."""
-    pods: Mapping[str, readiness.Members]
+    pods: Mapping[str, readiness.Members]  # the containers of each pod, by pod id
     running: Running
     awaiting_restart: Stopped
-    network_names: set[str]
+    network_names: set[str]  # of all containers, running or not
 
 
 class PodmanInventory:
@@ -81,7 +87,8 @@ class PodmanInventory:
         self._connecting: list[str] = []
         """The container ids of the plugin calls in progress."""
         self._errors: list[str] = []
-        """The errors of the last two polls. A single error may come from a file that was being written."""
+        """One error from each of the latest polls that have failed in a row, at most two. A single error is
+        not reported, because it may come from a file that was being written."""
         self.check = Check(
             "the state of Podman's containers", self._poll, debounce=POLL, expected=READ_ERRORS
         )
@@ -128,7 +135,8 @@ class PodmanInventory:
             container = structs.replace(container, labels=Labels(error=unreadable(error)))
         if known is not None:
             container = _with_earlier_facts(container, known, namespace)
-        name, has_service_name = next(iter(names), container.name), container.labels.service in names
+        name = names[0] if names else container.name
+        has_service_name = container.labels.service in names
         self._inventory.put(
             structs.replace(container, name=name, namespace=namespace, has_service_name=has_service_name)
         )
@@ -141,7 +149,8 @@ class PodmanInventory:
                 healthy = readiness.starts_healthy(config)
                 container = structs.replace(_describe(database, config), healthy=healthy)
                 compose_files_unreadable = container.dropped_default_deny is None
-                # In that case, ``has_run`` is needed now, and the next poll may be too late.
+                # The network policy tolerates that only if the container has run before (see
+                # ``lost_default_deny`` in ``features.policy``). The next poll may be too late for that check.
                 if compose_files_unreadable and (state := database.state(container_id)):
                     container = structs.replace(container, has_run=state.has_run)
                 return database, _with_networks(container, config, database.networks_of(container_id) or {})
@@ -156,6 +165,8 @@ class PodmanInventory:
         return State(), None
 
     def _storages(self, container_id: str, engine: Engine) -> Iterator[storage.Storage]:
+        """The storages that may have a container. Those of running Podman processes come last, because
+        finding them takes a search of /proc."""
         if (known := self._databases.get(container_id)) is not None:
             yield known.storage
         yield storage.configured(self._root)
@@ -186,8 +197,9 @@ class PodmanInventory:
             self._inventory.remove(container.id)
 
     async def _poll(self) -> float:
-        """Follow health and run state, and list the containers that tulle has not connected, if they have
-        labels or use the network of a known container."""
+        """Update the inventory from Podman's files. Returns the seconds until the next poll."""
+        # Scan the storages of connected containers, those that still had a container on any network when they
+        # were last read, and the configured storage.
         storages = {database.storage for database in self._databases.values()}
         storages.update(place for place, snapshot in self._snapshots.items() if snapshot.network_names)
         before: dict[str, ContainerInfo] = {container.id: container for container in self._inventory}
@@ -258,14 +270,17 @@ class PodmanInventory:
     def _scan(
         self, storages: Iterable[storage.Storage], known: dict[str, ContainerInfo]
     ) -> tuple[dict[str, ContainerInfo], list[str]]:
-        """The containers for the inventory, and the errors of single ones. Blocking. Raises READ_ERRORS."""
+        """The containers for the inventory, and the errors of single ones. Blocking. Raises READ_ERRORS.
+
+        ``known`` is the inventory when the scan began.
+        """
         found, errors = {}, list[str]()
         for database in map(Database, storages):
             snapshot = self._snapshot(database)
             for config, state, networks in snapshot.containers:
                 container = known.get(config.id)
                 if container is None and (config.network_of in known or _has_labels(config)):
-                    container = _describe(database, config)
+                    container = _describe(database, config)  # a new sidecar, or a new container with labels
                 if container is None:
                     continue
                 container = _refreshed(container, database, config, state)
@@ -335,7 +350,10 @@ def _with_networks(container: ContainerInfo, config: Config, networks: Networks)
 
 
 def _with_state(container: ContainerInfo, members: readiness.Members, errors: list[str]) -> ContainerInfo:
-    """Blocking. Reads no health log for a container that is only listed for its names.
+    """An entry with the run state and health of its ``members``: the container itself, or those of its pod.
+
+    Blocking. Health matters only if it is connected, is a sidecar, or has the user's labels for tulle or
+    Traefik. Other containers are listed only to reserve their DNS names, so their health logs are not read.
 
     If a log cannot be read, the last health stays, and ``errors`` gets the reason.
     """
@@ -387,7 +405,7 @@ def _describe(database: Database, config: Config) -> ContainerInfo:
             mounted = DataMount(volume.mount_point, used.name, used.destination, is_read_only=is_read_only)
             mounts += filter(None, [volume_mount(mounted, volume.driver, volume.options or {})])
     process = config.spec.process
-    return with_data(container, mounts, ports, (*(process.env or ()), *(process.args or ())))
+    return with_data(container, mounts, ports, settings=(*(process.env or ()), *(process.args or ())))
 
 
 def _mapped_ports(config: Config, with_loopback: bool) -> PortRanges:
@@ -404,8 +422,10 @@ def _mapped_ports(config: Config, with_loopback: bool) -> PortRanges:
 def read_labels(database: Database, config: Config) -> Labels:
     """The labels of a container, or of its pod if it is the infra container. Blocking.
 
-    `podman kube play` gives a pod's labels to all its containers except the infra container. On those, they
-    mean nothing of their own.
+    `podman kube play` copies a pod's labels to all its containers except the infra container. Those copies
+    are left out, because the labels apply to the pod as a whole.
+
+    Podman also merges the image's labels into the container's. ``Labels.of`` separates the two.
     """
     merged = config.labels or {}
     try:
@@ -416,7 +436,7 @@ def read_labels(database: Database, config: Config) -> Labels:
         merged = merged | of_pod
     else:
         merged = {key: value for key, value in merged.items() if of_pod.get(key) != value}
-    if (labels := Labels.unread(merged)).decided:  # no label requires a comparison with the image
+    if (labels := Labels.unread(merged)).decided:  # no label could matter to tulle, so skip the image
         return labels
     try:
         of_image = database.image_labels(config.image_id) if config.image_id else []

@@ -21,7 +21,7 @@ _DOCKER_PREFIX = "com.docker."
 """The prefix of options that Docker itself sets or handles."""
 _DOCKER_IPAM = ("", "default")
 _MULTICAST, _WEAVE_MULTICAST = network_options.MULTICAST
-_DOCKER_IPV6 = network_options.IPV6[1]
+_, _DOCKER_IPV6 = network_options.IPV6  # tulle's name of the option, and Docker's
 _RECREATE = "create the network again without it"
 
 
@@ -67,11 +67,11 @@ def of_containers(inventory: Inventory) -> Iterator[Unapplied]:
             reason = "has no effect, because Docker publishes no ports beside a macvlan or ipvlan network"
             remedy = "use the label tulle.publish instead, or connect the container to a bridge network too"
             yield Unapplied(f"the setting `ports` of {container.shown}", reason, remedy)
-        if container.has_port_bindings and len(ours) == len(container.interfaces):
+        if container.has_port_bindings and len(ours) == len(container.interfaces):  # only tulle networks
             yield from _of_ports(container.shown, endpoints)
         isolated = {endpoint.veth for endpoint in endpoints if endpoint.network.isolated}
         for mac in sorted({interface.mac for interface in ours if interface.veth in isolated}):
-            if mac and not mac_bytes(mac).startswith((PREFIX, SHARED_PREFIX)):
+            if mac and not mac_bytes(mac).startswith((PREFIX, SHARED_PREFIX)):  # tulle has not generated it
                 reason = "is ignored, because MAC addresses on an isolated network contain its number"
                 yield Unapplied(
                     f"the MAC address {mac} of {container.shown}", reason, "recreate it without one"
@@ -88,12 +88,14 @@ def _has_lost_ports(container: ContainerInfo, endpoints: Sequence[Endpoint]) -> 
     Docker uses docker_gwbridge only if no network has a gateway (``needDefaultGW`` in moby 28's
     libnetwork/default_gateway.go). Macvlan and ipvlan networks have one, but cannot publish ports.
     """
+    # ``has_port_bindings``: the user has asked for ports. ``bound_ports``: those that Docker has published.
     if not container.runs or not container.has_port_bindings or container.bound_ports:
         return False
+    # The first-ranked network has the highest ``gw_priority``; its name breaks a tie.
     first = min(container.interfaces, key=lambda each: (-each.gw_priority, each.network_name), default=None)
-    routed = {endpoint.veth for endpoint in endpoints if endpoint.has_egress}
+    with_egress = {endpoint.veth for endpoint in endpoints if endpoint.has_egress}  # routed by this host
     has_other_driver = len(container.interfaces) > len(endpoints)
-    return first is not None and first.veth in routed and has_other_driver
+    return first is not None and first.veth in with_egress and has_other_driver
 
 
 def _of_ports(container: str, endpoints: Iterable[Endpoint]) -> Iterator[Unapplied]:
@@ -111,7 +113,8 @@ def _of_ports(container: str, endpoints: Iterable[Endpoint]) -> Iterator[Unappli
 
 def of_ip_ranges(dynamic: Iterable[Endpoint], inventory: Inventory) -> Iterator[Unapplied]:
     """Report each ``ip_range`` outside of which a container has its address. ``dynamic``: the endpoints
-    whose address tulle has chosen. That happens only if the range is not the network's ``pool``.
+    whose address tulle has chosen. Such an address is outside only if the network's ``pool``, from which
+    tulle chooses, is not that range.
     """
     outside: dict[str, list[str]] = {}
     for endpoint in dynamic:
@@ -139,7 +142,7 @@ def _misplaced_label(subject: str, name: str) -> Unapplied:
     """Report a network label that is meant for tulle, which takes no settings from network labels."""
     if name in network_options.ALL:
         return _no_effect(subject, name, _RECREATE)
-    if name in KNOWN:
+    if name in KNOWN:  # tulle's labels for containers
         return Unapplied(subject, "has no effect, because it is a container label", "give it to containers")
     advice = f"{_RECREATE}, and use `docker network create --opt`: {network_options.suggestion(name)}"
     return Unapplied(subject, "has no effect, because tulle reads only the options of networks", advice)

@@ -36,8 +36,13 @@ REPLACEMENT_TIME = 3.0
 
 
 class NetworkLifecycle:
-    """Tracks this host's needs and pending removals. ``name_here`` returns a network's name in this
-    engine."""
+    """Tracks this host's needs and pending removals. ``name_here`` returns a network's name in this engine.
+
+    ``needs`` has this engine's needs, and ``networks.channel.needs`` the gossiped needs of all hosts.
+
+    ``records`` has one record for each copy in this engine. Its ``ident`` is Docker's ID of the copy, and its
+    ``network_id`` the cluster-wide ID, or "" if it has none. A bare network ID is the cluster-wide one.
+    """
 
     def __init__(
         self,
@@ -62,9 +67,8 @@ class NetworkLifecycle:
         Docker's list takes longer with each container. So without ``list_all``, this skips the networks with
         running containers, which are needed in any case.
         """
-        channel = self._networks.channel
         async with self._listing:  # an older list must not replace a newer one
-            in_use = set(filter(channel.hosts.uses, self.needs.needed))  # these have running containers
+            in_use = self._with_running_containers()
             copies = {record.ident: record.network_id for record in self._records.all() if record.network_id}
             # Containers refer to a network by its name or its Docker ID, so ask for both.
             references = self._ids_by_name() | copies
@@ -74,16 +78,20 @@ class NetworkLifecycle:
             else:
                 containers = await self._engine.containers_on(asked) if asked else []
         # Read the running containers' networks again: one may have started since Docker made its list.
-        needed = set(filter(channel.hosts.uses, self.needs.needed))
-        # The skipped networks stay needed. If one of them is no longer in use, another call follows.
-        needed |= set() if list_all else in_use
+        needed = self._with_running_containers()
+        if not list_all:
+            needed |= in_use  # these were skipped. If one of them is no longer in use, another call follows
         ids_by_name = self._ids_by_name()
         for container in containers:
-            for name, place in container.networks.items():
-                copy = self._records.find(place.network_id)
+            for name, connection in container.networks.items():
+                copy = self._records.find(connection.network_id)  # here, that is Docker's ID
                 needed.add(copy.network_id if copy is not None else ids_by_name.get(name, ""))
-        self.needs.update(needed)
+        self.needs.update(needed)  # it ignores the "" that other networks have added
         return containers
+
+    def _with_running_containers(self) -> set[str]:
+        """The IDs of the needed networks on which this host has running containers."""
+        return set(filter(self._networks.channel.hosts.uses, self.needs.needed))
 
     def _ids_by_name(self) -> dict[str, str]:
         """The IDs of the cluster's networks, by their names in this engine.
@@ -104,7 +112,7 @@ class NetworkLifecycle:
         if network is None:
             return
         removal = Removal.PRUNE if is_pruned else self._removal_by_name(network, containers)
-        if not is_pruned:
+        if not is_pruned:  # if its containers here are gone, forget that it had any
             self.needs.forget_if_vacated(network_id)
         may_be_replaced_by_compose = bool(compose_project(network.labels)) and not is_pruned
         if may_be_replaced_by_compose and channel.needs.is_needed_elsewhere(network):
@@ -146,7 +154,8 @@ class NetworkLifecycle:
         removal, _ = self._pending[network.id]
         if removal is Removal.UNCLEAR:  # creating a successor shows that the user meant to remove it
             removal = Removal.BY_NAME
-        return not self._networks.channel.needs.preventing(network, removal)
+        objecting_hosts = self._networks.channel.needs.preventing(network, removal)
+        return not objecting_hosts
 
     def finish_removals(self) -> bool:
         """Decide the pending removals that are due or undone. Returns whether any remain."""
@@ -165,8 +174,12 @@ class NetworkLifecycle:
     def _expect_creation(self, network: Network) -> None:
         """A user may create the network here again. If it came from this engine, let the new Docker network
         reuse the subnet, so that it need not be replaced."""
-        if network.engine == self._networks.own_name:
+        if self._came_from_here(network):
             self._networks.allow_reuse(network.range)
+
+    def _came_from_here(self, network: Network) -> bool:
+        """Whether the network was created in this engine. ``Network.engine`` is a peer ID, or "" for none."""
+        return network.engine == self._networks.own_name
 
     def withheld(self) -> set[str]:
         """The IDs of existing networks that the engine must not get now.
@@ -181,15 +194,16 @@ class NetworkLifecycle:
         Returns whether one has to wait, because its last container may be restarting.
         """
         channel, copied = self._networks.channel, {record.network_id for record in self._records.all()}
-        shadowed = channel.shadowed()
-        # Any host removes a network that is superseded or belongs to no engine, after a grace period. Other
-        # networks are removed by the host that has created them, as soon as it has no copy of them.
+        shadowed = channel.shadowed()  # only those that no host needs
+        # After a grace period, any host removes a network that belongs to no engine, or that is superseded: a
+        # user has changed its definition, which made a new network. Other networks are removed by the host
+        # that has created them, as soon as it has no copy of them.
         ownerless = {
             network.id for network in shadowed if channel.is_superseded(network) or not network.engine
         }
         expired = self._unneeded.expired(ownerless)
         for network in shadowed:
-            is_replaced_here = network.engine == self._networks.own_name and network.id not in copied
+            is_replaced_here = self._came_from_here(network) and network.id not in copied
             if network.id in expired or (is_replaced_here and network.id not in ownerless):
                 self._networks.remove(network)
         return ownerless != expired  # some are still in their grace period
