@@ -76,6 +76,7 @@ class Prefetch:
         self._is_reserve = is_reserve
         self._preferred = subnet if avoided is None else Range(subnet.start, avoided.start)
         self._awaits_first_container = is_reserve and not self._has_containers
+        """Whether the first container, which raises this host's share of the reserve, is still to come."""
         self._wants_fair_share = False
         """Set from the first container until the next ``tick``, which then asks for the rest of the share."""
         self.due = math.inf
@@ -96,7 +97,8 @@ class Prefetch:
             return
         if self._lacking_since is None:
             self._lacking_since, self._delay_fraction = now.mono, self._rng.random()
-        if self._delay_fraction is not None:  # the number of peers grows while a cluster starts
+        if self._delay_fraction is not None:  # the first request is not sent yet; ``tick`` schedules retries
+            # Computed again each time, because the number of peers grows while a cluster starts.
             self.due = self._lacking_since + self._delay_fraction * self.max_delay
 
     def tick(self, now: Instant) -> None:
@@ -115,7 +117,11 @@ class Prefetch:
                 return
         if self._is_reserve:
             self.request_share(now)
-            return
+        else:
+            self._request_small_range(now)
+
+    def _request_small_range(self, now: Instant) -> None:
+        """Ask for one of the largest ``_candidates``, outside the avoided range if possible."""
         pieces = self._candidates(self._preferred) or self._candidates(self.subnet)
         if pieces:
             largest = max(piece.size for piece in pieces)
@@ -131,13 +137,14 @@ class Prefetch:
         adjacent addresses to allocate on a small isolated network.
         """
         requests, twice_the_share = self._space_requests, 2 * self.share
-        spans = self._owned.ring.free_spans(self.subnet, self._peers.reachable - self._peers.ephemeral.known)
+        permanent_peers = self._peers.reachable - self._peers.ephemeral.known
+        spans = self._owned.ring.free_spans(self.subnet, permanent_peers)
         free_by_peer: Counter[PeerName] = Counter()
         for span in spans:
             free_by_peer[span.peer] += span.free
         spans = [span for span in spans if span.free >= MIN_SPARE and free_by_peer[span.peer] >= min_free]
         large_spans = [span for span in spans if span.range.size >= twice_the_share]
-        if large_spans:
+        if large_spans:  # ``request`` finds the owner of the range by itself
             end = self._rng.choice(large_spans).range.end
             requests.request(Range(end - twice_the_share, end), self._owned.ring, now)
         elif spans:
@@ -161,19 +168,25 @@ class Prefetch:
 
     @property
     def fair_share(self) -> int:
-        return self.subnet.size // (len(self._peers.reachable) + 1)
+        return self.subnet.size // (len(self._peers.reachable) + 1)  # the peers, and this host
 
     @property
     def share(self) -> int:
-        """How many addresses of the reserve this host should own now: the fair share, or less."""
-        fair, unreachable = self.fair_share, self._owned_by_unreachable
-        if unreachable > SCARCE * self.subnet.size:
+        """How many addresses of the reserve this host should own now. It is never more than the fair share.
+
+        unreachable hosts own   with containers   without containers
+        nothing                 the fair share    half the fair share, or STARTER_SHARE if that is more
+        up to SCARCE            the fair share    STARTER_SHARE
+        more than SCARCE        SCARCE_SHARE      SCARCE_STARTER_SHARE
+        """
+        fair, owned_by_unreachable = self.fair_share, self._owned_by_unreachable
+        if owned_by_unreachable > SCARCE * self.subnet.size:
             return min(fair, SCARCE_SHARE if self._has_containers else SCARCE_STARTER_SHARE)
         if self._has_containers:
             return fair
         starter = min(fair, STARTER_SHARE)
         # A standby host must be able to start a whole project after the others have failed.
-        return starter if unreachable else max(starter, fair // 2)
+        return starter if owned_by_unreachable else max(starter, fair // 2)
 
     @property
     def _owned_by_unreachable(self) -> int:
@@ -189,11 +202,11 @@ class Prefetch:
     def _candidates(self, within: Range) -> list[Range]:
         """The ranges worth asking for: the end of each span with plenty of free space, which is used last."""
         candidates = []
-        for _, span, free in self._owned.ring.free_spans(within, self._peers.reachable):
-            if free >= MIN_SPARE:
+        for span in self._owned.ring.free_spans(within, self._peers.reachable):
+            if span.free >= MIN_SPARE:
                 # The largest power of two within a quarter of the free addresses.
-                limit = min(MAX_REQUEST, free // 4)
+                limit = min(MAX_REQUEST, span.free // 4)
                 size = 1 << (limit.bit_length() - 1)
-                end = (span.end // size) * size  # aligned to that size
+                end = (span.range.end // size) * size  # aligned to that size
                 candidates.append(Range(end - size, end))
         return candidates

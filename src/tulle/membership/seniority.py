@@ -69,7 +69,11 @@ def _is_host_key(key: bytes) -> bool:
 class Seniority:
     """Stores when this host first heard of each other host, and ranks the hosts by that.
 
-    ``joins``: this host was launched to join others. ``records`` were saved by earlier runs.
+    ``joins``: this host was launched to join others. ``records`` were saved by earlier runs. Hosts are
+    identified by their host keys, and ``own`` is this host's. ``descriptions`` are what the hosts have signed
+    about themselves; their ``values`` include the result of each host's ``values_to_publish``.
+
+    The caller calls ``begin`` at every tick, and saves the records in ``events``.
     """
 
     def __init__(self, own: bytes, joins: bool, records: Iterable[tuple[str, str, bytes]]) -> None:
@@ -83,7 +87,7 @@ class Seniority:
         self._is_final = any(key == _FINAL for key, _ in saved)
         self.events: list[Save] = []
         self._heard: dict[bytes, float] = {}  # when this run first heard of a host, by the monotonic clock
-        self._first_start: Instant | None = None  # set only during the run of the first start
+        self._first_start: Instant | None = None  # when this run began, if it is the host's first run
         self._is_new = joins and self._joined.keys() <= {own}
         """Whether this host must still move its own join time behind the first members that it meets."""
 
@@ -111,7 +115,7 @@ class Seniority:
                 self._remember(key, 0)
 
     def begin(self, now: Instant) -> bool:
-        """Remember the first start of this host. Returns whether its time had to be corrected."""
+        """If this host has no join time, set it to now. Returns whether a clock step has corrected it."""
         if self._own not in self._joined:
             self._first_start = now
             self._remember(self._own, int(now.wall * 1000))
@@ -121,7 +125,7 @@ class Seniority:
         """If the clock was set during the first run, move this host's join time. Returns whether it did."""
         if self._first_start is None:
             return False
-        started = now.wall - (now.mono - self._first_start.mono)
+        started = now.wall - (now.mono - self._first_start.mono)  # according to the clock as it is now
         if started < self._joined[self._own] / 1000 + CLOCK_STEP:
             return False
         # Rounded up: the time is an estimate, and must not outrank hosts that started at the same moment.
@@ -154,7 +158,7 @@ class Seniority:
         for key in descriptions.keys() - {self._own}:
             self._learn_claim(key, descriptions[key].values.get(JOINED_VALUE, b""), earliest, now)
         others = (descriptions.keys() & members) - {self._own}
-        if self._is_new and others:
+        if self._is_new and others:  # these are the first members that this host meets
             self._is_new = False
             self._remember(self._own, max(self._joined.get(self._own, 0), self._after(others)))
         first_host = descriptions.get(self.first(descriptions))
@@ -166,6 +170,7 @@ class Seniority:
         """Accept a host's published join time.
 
         A new host's time is raised to ``earliest`` if necessary. A known host's time can only become later.
+        ``published`` is empty if the host publishes no time. ``earliest`` is 0 while our order is not final.
         """
         has_published_time = published.isdigit()
         if has_published_time:
@@ -185,9 +190,9 @@ class Seniority:
         if not self.is_final(now.wall):
             return 0
         # Hosts that joined together may be heard of in any order, so recent ones set no lower bound.
-        new = {key for key, heard in self._heard.items() if now.mono < heard + FINAL_AFTER / 1000}
-        known = (self._joined.keys() & {*members, self._own}) - new
-        return max(int(now.wall * 1000) - FINAL_AFTER, self._after(known))
+        recent = {key for key, heard in self._heard.items() if now.mono < heard + FINAL_AFTER / 1000}
+        long_known = (self._joined.keys() & {*members, self._own}) - recent
+        return max(int(now.wall * 1000) - FINAL_AFTER, self._after(long_known))
 
     def _after(self, hosts: Iterable[bytes]) -> int:
         """The first join time after those of all these hosts."""

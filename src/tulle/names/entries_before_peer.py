@@ -4,9 +4,9 @@ Only entries of peers in the topology are accepted, because nothing would ever r
 peer sends its names immediately, and the topology may arrive a second later. So its entries wait for a while.
 
 Neighbours also gossip the names of a host that runs without a daemon, and so never appears in the topology.
-If that host's kernel replies, the nameserver takes its waiting entries as its last known names
-(``take_report``). It does so only for *reports*: entries that arrived while no names of that host resolved
-here. Names that already resolve may be newer.
+If that host's kernel replies to an echo, the nameserver uses the waiting entries as that host's last known
+names (``take_report``). But if this host already resolves names of that host, those may be newer than the
+neighbours' entries. So it uses only *reports*: entries that arrived while no names of that host resolved.
 """
 
 import math
@@ -27,6 +27,8 @@ MAX_ENTRIES = 8192
 
 
 class EntriesBeforePeer:
+    """The waiting entries. A host's entries are dropped together, ``MAX_WAIT`` after the first arrived."""
+
     def __init__(self) -> None:
         # All three are by origin, the host that has registered the entries.
         self._waiting: dict[PeerName, dict[Key, Entry]] = {}
@@ -43,8 +45,10 @@ class EntriesBeforePeer:
         self._until.setdefault(origin, now.mono + MAX_WAIT)
         self._reported[origin] = is_report
         held = self._waiting.setdefault(origin, {})
-        self._count += entry.key not in held
-        if entry.key not in held or entry.replaces(held[entry.key]):
+        is_new = entry.key not in held
+        if is_new:
+            self._count += 1
+        if is_new or entry.replaces(held[entry.key]):
             held[entry.key] = entry
         self._next_check = min(self._next_check, now.mono + CHECK_INTERVAL)
 

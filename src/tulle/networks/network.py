@@ -71,11 +71,11 @@ class Network(msgspec.Struct, frozen=True, dict=True, kw_only=True):
     name: str
     subnet: str
     engine: str = ""
-    """The host whose Docker Engine allocates addresses in the lower half of the subnet; "": none.
-    ``SWARM_ENGINE``: a swarm allocates all addresses."""
+    """Who allocates addresses besides tulle. "": nobody. ``SWARM_ENGINE``: a swarm allocates all addresses.
+    Otherwise the host whose Docker Engine allocates in the lower half of the subnet (``address_choice``)."""
     internal: bool = False
     gateway: str = ""  # a container or machine that routes to other networks; "": each container's host
-    shared: tuple[str, ...] = ()  # addresses that all containers of the network may use
+    shared: tuple[str, ...] = ()  # addresses that all its containers may use; unrelated to ``SHARED``
     options: dict[str, str] = {}
     labels: dict[str, str] = {}
     generation: int = msgspec.field(name="attempt", default=0)
@@ -211,7 +211,8 @@ def is_id(text: str) -> bool:
 def number_of(ident: str, attempt: int = 0) -> NetworkNumber:
     """The 16-bit number in the MAC addresses of a network's containers, by which eBPF isolates networks.
 
-    It is never 0, the shared network's number. Each ``attempt`` gives another candidate, for collisions.
+    It is never 0, the shared network's number. Each ``attempt`` gives another candidate, for collisions; it
+    is unrelated to ``Network.generation``. ``ident`` is the network's id.
     """
     digits = ident if not attempt else id_of(f"{ident} {attempt}".encode())
     return NetworkNumber(int(digits[:4], 16) or 1)

@@ -121,19 +121,25 @@ class Invariants:
         self._excused_hosts.add(number)
 
     def is_excused(self, addresses: Range) -> bool:
+        """Whether duplicates are excused everywhere, or an excused host has ever owned one of these."""
         excused = [piece for peer, piece in self._ever_owned if host_of(peer) in self._excused_hosts]
         return bool(self.excuse) or any(_overlaps([addresses], excused))
 
     # -- requests
 
     def answered(self, machine: Machine, asked: UserRequest, answer: Done | Failed) -> None:
-        """Record the result of a user's request."""
+        """Record the result of a user's request.
+
+        "allocate" and "claim" request an address for the container ``asked.ident``. "rmpeer" removes the host
+        with the peer ID ``asked.ident``, and takes over its ranges.
+        """
         if isinstance(answer, Failed):
             self.refusals[f"{asked.what}: {answer.error}"] += 1
             self._log.add(machine.number, f"{asked.what} {asked.ident} refused: {answer.error}")
             self.after_refusal(machine, asked, answer)
             if asked.what == "rmpeer" and answer.error.status == HTTPStatus.INSUFFICIENT_STORAGE:
-                self._remove(PeerName(int(asked.ident)))  # the daemon keeps trying to store the removal
+                # The peer is removed despite the error, because the daemon keeps trying to store the removal.
+                self._remove(PeerName(int(asked.ident)))
             return
         if asked.what == "rmpeer":
             peer = PeerName(int(asked.ident))
@@ -147,7 +153,7 @@ class Invariants:
             now = machine.now
             self.delays.append(now - asked.at)
             assert machine.daemon is not None
-            sent_no_message = machine.daemon.ipam.messages == asked.messages
+            sent_no_message = machine.daemon.ipam.messages == asked.messages  # the count at the request
             if now == asked.at and sent_no_message:
                 self.local += 1
 
@@ -158,7 +164,7 @@ class Invariants:
     # -- the ring
 
     def processed(self, machine: Machine) -> None:
-        """A daemon has handled an event."""
+        """A daemon has handled an event: check that it does not spin, and check its ring if that is new."""
         daemon = machine.daemon
         if daemon is None:
             return
@@ -174,6 +180,7 @@ class Invariants:
             self._check_ring(machine, ring)
 
     def _first_check(self, number: int) -> float:
+        """When ``check_daemon`` is first due for this host. Each group begins one interval later."""
         return (1 + number % self._check_groups) * CHECK_INTERVAL
 
     def check_daemon(self, machine: Machine) -> None:
@@ -245,8 +252,8 @@ class Invariants:
         promised = {ident: addresses for ident, addresses in machine.promised.items() if addresses}
         may_be_stale = machine.disk.may_have_stale_records
         # A disk with stale records may bring back released addresses, so only the promised holders count.
-        known = {who: held.get(who, set()) for who in promised} if may_be_stale else held
-        if known != promised:
+        compared = {ident: held.get(ident, set()) for ident in promised} if may_be_stale else held
+        if compared != promised:
             before, after = _listed(promised), _listed(held)
             raise Promise.UNIQUE_ADDRESSES.broken(
                 f"h{machine.number} acknowledged {before} and has {after} after its restart"
@@ -254,7 +261,7 @@ class Invariants:
         for ident, hostname, address in sorted(machine.named):
             if address not in daemon.names.lookup(hostname):
                 raise Violation(f"h{machine.number} acknowledged the name {hostname} of {ident} and lost it")
-        removed = set(daemon.names.containers()) - {name[0] for name in machine.named}
+        removed = set(daemon.names.containers()) - {ident for ident, _, _ in machine.named}
         if removed and not may_be_stale:
             raise Violation(f"h{machine.number} has names again that were removed: {sorted(removed)}")
 

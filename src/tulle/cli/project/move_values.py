@@ -1,4 +1,7 @@
-"""What the two hosts of a ``project move`` tell each other. Both run the same version of tulle."""
+"""What the two hosts of a ``project move`` tell each other. Both run the same version of tulle.
+
+The *source* is the host that has the project's data, and the *target* is the host that receives it.
+"""
 
 import msgspec
 
@@ -51,7 +54,11 @@ class Service(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Source(msgspec.Struct, frozen=True, kw_only=True):
-    """What would leave the source. ``inputs``: the volumes with files that the services only read."""
+    """What would leave the source.
+
+    ``containers``: their names, for messages. ``items``: the data to copy. ``inputs``: the volumes with files
+    that the services only read. These are not copied, so the target must have filled its own.
+    """
 
     location: Location
     services: dict[str, Service]
@@ -71,8 +78,11 @@ class Target(msgspec.Struct, frozen=True, kw_only=True):
 class Journal(msgspec.Struct, frozen=True):
     """Lets a repeated command finish an interrupted move. The source stores it once the copy is complete.
 
-    ``source`` and ``target`` are the hosts' stamps (``MoveHost.stamp``) from when both had the same data.
-    ``is_settled``: the source's data was still unchanged when the source knew of the target's claim.
+    ``source`` and ``target`` are the hosts' stamps from when both had the same data. A *stamp* is a text that
+    changes whenever a container starts with the data, or a process writes to it (``MoveHost.stamp``).
+
+    ``is_settled``: it is confirmed that the target has the latest data. The source's stamp was still
+    unchanged after the source had learned that the target claims the data.
     """
 
     source: str

@@ -3,6 +3,13 @@
 tulle redirects the queries of containers to its own server. This module gives the kernel the suffixes of all
 names that the daemon may answer. Queries for other names *pass through* to the container's own DNS server.
 
+Suffixes have four sources, of which ``names/suffixes.py`` computes the first three:
+
+- The cluster: its domain, and the DNS labels of its networks (``zones``), such as ``shop`` for ``db.shop``.
+- Registered names with dots, such as the alias ``api.example.com``.
+- Each container's ``View``, which has its networks and its Docker links.
+- The containers' search domains.
+
 A suffix is added before a name with that suffix can be answered. Unused suffixes are harmless, and are
 removed later.
 
@@ -12,8 +19,8 @@ The rules are in each container's chain ``passthrough``. A query passes only if 
 - Its name has none of the suffixes. nftables cannot find the end of a name, so ``xt_bpf`` checks that.
 - Its server is in the set ``answering``. A reply adds a server, and an ICMP error removes it, so that the
   daemon can replace a dead server.
-- Its server has a route. Without one, as after a VPN failure, tulle's last-resort route gives the query
-  a loopback source.
+- Its server has a route. Without one, as after a VPN failure, the query takes tulle's last-resort route
+  (``host/dns/redirect_routes.py``). It then has a loopback source, and gets nowhere unless it is redirected.
 """
 
 from collections.abc import Sequence
@@ -47,10 +54,12 @@ class Passthrough:
         self._common = suffixes.of_cluster(names.domain, views.zones())
         """The suffixes that the cluster's domain and its zones need, whatever names exist."""
         self.cleanup = Check("the filter for external DNS names", self._clean_up, debounce=CLEANUP_DELAY)
-        suffix_filter.replace(self._of_names(), keep_others=True)
+        # The previous daemon's suffixes stay until the first cleanup.
+        suffix_filter.replace(self._suffixes_of_names(), keep_others=True)
         self.cleanup.request()
         names.directory.name_listeners.append(self._name_changed)
         views.listeners.append(self._view_changed)
+        # Containers keep the previous daemon's rules until this event is set, when ``views`` has started.
         containers_known = redirects.use_filter(suffix_filter, views.may_pass_through)
         views.start_listeners.append(containers_known.set)
 
@@ -61,8 +70,8 @@ class Passthrough:
         self._filter.close()
 
     def _name_changed(self, name: bytes) -> None:
-        if forms := suffixes.of_name(name, self._domain, self._common):
-            self._filter.add(forms)
+        if needed := suffixes.of_name(name, self._domain, self._common):
+            self._filter.add(needed)
             self.cleanup.request()
 
     def _view_changed(self, endpoints: Sequence[Endpoint], view: View) -> None:
@@ -70,20 +79,17 @@ class Passthrough:
         self._redirects.check_passthrough(endpoints[0].container)
         self.cleanup.request()
 
-    def _of_names(self) -> set[bytes]:
+    def _suffixes_of_names(self) -> set[bytes]:
         """The suffixes for all registered names, and for stored names expected back after a restart."""
-        expected = self._names.learning.expected if self._names.learning else ()
+        expected_back = self._names.learning.expected if self._names.learning else ()
         directory = self._names.directory
-        names = (
-            *directory.names(),
-            *(directory.last_resort.names() if directory.last_resort else ()),
-            *expected,
-        )
+        of_unreachable_hosts = directory.last_resort.names() if directory.last_resort else ()
+        names = (*directory.names(), *of_unreachable_hosts, *expected_back)
         return self._common.union(*(suffixes.of_name(name, self._domain, self._common) for name in names))
 
     def _clean_up(self) -> float | None:
         """Remove unused suffixes. Returns the seconds until a retry if some could not be added, else None."""
         self._common = suffixes.of_cluster(self._names.domain, self._views.zones())
         of_views = map(suffixes.of_view, self._views.of_containers())
-        wanted = self._of_names().union(self._redirects.scope.search_domains(), *of_views)
+        wanted = self._suffixes_of_names().union(self._redirects.scope.search_domains(), *of_views)
         return None if self._filter.replace(wanted) else CLEANUP_DELAY

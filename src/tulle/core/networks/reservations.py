@@ -4,8 +4,8 @@ A client may resolve a name only once, as nginx does, and outlive the service be
 If another service got the address, that client would reach the wrong service. So each address of a *replica*,
 a container that is meant to return, stays reserved until its network is removed.
 
-If a network has no other address, the oldest reservation is reused. *Superseded* reservations go first: their
-replica has had another address since.
+A reservation is *superseded* if its replica has had another address since. If a network has no other address,
+the oldest superseded reservation is reused, and failing that, the oldest of the others.
 
 Other hosts learn nothing of reservations. They cannot allocate a reserved address, because this host's IPAM
 keeps its *stand-in*: the address in the cluster's range that a host must own to allocate the reserved
@@ -28,7 +28,7 @@ class _Use(NamedTuple):
     """The last use of an address. ``replica`` is empty for a one-off container, which reserves nothing."""
 
     replica: str
-    stand_in: int | None
+    stand_in: int | None  # what IPAM keeps; None for a one-off container, without IPAM, or if there is none
 
 
 class Reservations:
@@ -51,7 +51,8 @@ class Reservations:
             stand_in = _stand_in(allocator, network, IPv4Address(address))
             if stand_in is not None:
                 self._stand_ins[stand_in] += 1
-                # IPAM uses a reserved address when no other is free; a firm one only on explicit request.
+                # IPAM allocates a reserved address when no other is free. It allocates a firm reservation
+                # only to a request for exactly that address.
                 allocator.owned.reserve(stand_in, is_firm=network.isolated)
         self._uses.setdefault(network.id, {})[address] = _Use(replica, stand_in)
 
@@ -88,7 +89,7 @@ class Reservations:
         return set(by_replica.values())
 
     def oldest_first(self, network: Network, superseded: bool) -> list[int]:
-        """Reserved addresses: with ``superseded`` the superseded ones, and otherwise the ``latest`` ones."""
+        """Either the superseded reservations, or each replica's ``latest`` address."""
         latest, uses = self.latest(network.id), self._uses.get(network.id, {})
         reserved = (address for address, use in uses.items() if use.replica)
         if superseded:

@@ -11,8 +11,8 @@ from tulle.errors import UserError
 class Tickets:
     """Matches requests with responses, which the node identifies by the same number, the *ticket*.
 
-    ``asked`` is called after each new request. ``withdraw`` is called with the ticket of a request whose
-    caller was cancelled.
+    ``asked`` is called just before a request begins to wait, so that the runner executes the node's events.
+    ``withdraw`` is called with the ticket of a request whose caller was cancelled.
     """
 
     def __init__(self, withdraw: Callable[[int], None], asked: Callable[[], None] = lambda: None) -> None:
@@ -23,6 +23,8 @@ class Tickets:
 
     async def ask(self, make: Callable[[int], None], known_result: Callable[[], Any] = lambda: None) -> Any:
         """Call ``make`` with a new ticket, and wait for its response. Raises the UserError of the response.
+
+        ``make`` gives the request to the node. The response arrives through ``done`` or ``failed``.
 
         An allocator's response follows the disk write. To skip that wait, ``known_result`` can return the
         result right after ``make``. If it returns None, this waits as usual.

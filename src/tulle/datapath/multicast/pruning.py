@@ -75,16 +75,19 @@ def prune(
     branch_ids: dict[frozenset[PeerName], Branch | None] = {}  # by listeners; None: it cannot be pruned
     branches: dict[TreeChild, Branch] = {}
     listening: set[tuple[Branch, Group]] = set()
-    for child_key, peers in _tree_children(tables, owners, trees, outages, listeners):
-        if peers not in branch_ids:
-            branch = branch_of(peers)
-            wanted = {(branch, group) for name in peers & selective for group in interests[name].groups}
-            all_are_selective = peers <= selective
+    # ``behind_child``: the listeners in the child's branch.
+    for child_key, behind_child in _tree_children(tables, owners, trees, outages, listeners):
+        if behind_child not in branch_ids:
+            branch = branch_of(behind_child)
+            wanted = {
+                (branch, group) for name in behind_child & selective for group in interests[name].groups
+            }
+            all_are_selective = behind_child <= selective
             is_prunable = all_are_selective and len(listening) + len(wanted) <= MAX_LISTENING
-            branch_ids[peers] = branch if is_prunable else None
+            branch_ids[behind_child] = branch if is_prunable else None
             if is_prunable:
                 listening |= wanted
-        branch_id = branch_ids[peers]
+        branch_id = branch_ids[behind_child]
         if branch_id is not None and len(branches) < MAX_BRANCHES:
             branches[child_key] = branch_id
     return GroupTables(branches, frozenset(listening))

@@ -4,7 +4,8 @@ This module chooses the addresses for the nftables table that sends the host's c
 Hosts gossip the addresses in use as bitmaps, one for each block of 256 addresses.
 
 This host's containers on isolated networks are in the table too. nftables sees only packets that have some
-route, so each of their addresses also gets a route of last resort (``host/firewall/host_access.py``).
+route. The shared network's range has one route of last resort (``host/firewall/host_access.py``), and this
+module gives each address on an isolated network such a route too.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
@@ -31,7 +32,10 @@ _parse = lru_cache(maxsize=1 << 12)(parse_ip_address)
 
 
 class ReachableContainers:
-    """Keeps the addresses in ``table`` current. Addresses are integers here, and only changes are compared.
+    """Keeps the addresses in ``table`` current. Addresses are integers here.
+
+    ``changed``, ``endpoint_changed`` and ``routes_seen`` mark addresses as outdated. ``_update`` then
+    compares only those addresses with the table.
 
     A container's address is left out if this host needs that address for something else: if it has another
     route for that part of ``address_range``, or if ``needed`` returns the address, as for another host or a
@@ -46,7 +50,7 @@ class ReachableContainers:
         needed: Callable[[], Iterable[str]],
     ) -> None:
         self._table, self._range, self._names, self._needed = table, address_range, names, needed
-        self._hidden: Sequence[IPv4Network] | None = None
+        self._hidden_subnets: Sequence[IPv4Network] | None = None
         """The parts of the range that other routes of this host hide; None until the routes are known."""
         self._bitmaps: dict[int, int] = {}
         """A bit for each address of a container, by the first address of its block."""
@@ -80,50 +84,53 @@ class ReachableContainers:
 
     def routes_seen(self, routes: Sequence[HostRoute]) -> None:
         """Take this host's current routes, except those to the bridge, and check all addresses again."""
-        self._hidden = [route.network for route in routes if route.hides_part_of(self._range)]
+        self._hidden_subnets = [route.network for route in routes if route.hides_part_of(self._range)]
         self._routes = routes
         self._outdated_isolated.update(self._isolated)
-        self._bitmaps = {first: used for first, used in self._bitmaps.items() if used}
+        self._bitmaps = {first: used for first, used in self._bitmaps.items() if used}  # drop empty blocks
         blocks_in_table = (address - (address % _BLOCK) for address in self._table.addresses)
         self._outdated_blocks.update(self._bitmaps, blocks_in_table)
         self.check.request()
 
     async def _update(self) -> None:
-        if self._hidden is None:
+        if self._hidden_subnets is None:
             return
         blocks, self._outdated_blocks = self._outdated_blocks, set()
-        outdated, self._outdated_isolated = self._outdated_isolated, set()
+        isolated, self._outdated_isolated = self._outdated_isolated, set()
         in_blocks = chain.from_iterable(range(first, first + _BLOCK) for first in blocks)
         in_use = {first + bit for first in blocks for bit in bits(self._bitmaps.get(first, 0))}
         in_table = self._table.addresses.intersection(in_blocks)
-        compared = in_table | in_use | outdated  # all addresses that may have to be added or removed
-        wanted = set(self._reachable(compared, self._hidden))
+        compared = in_table | in_use | isolated  # all addresses that may have to be added or removed
+        wanted = set(self._reachable(compared, self._hidden_subnets))
         unwanted = compared - wanted
         await self._table.change(wanted, unwanted)
-        await self._update_host_routes(outdated, unwanted)
+        await self._update_host_routes(isolated, unwanted)
 
     async def _update_host_routes(self, outdated: set[int], unwanted: set[int]) -> None:
         """Give a route to each address of the table that is on an isolated network, and to no other.
 
-        ``outdated``: the isolated addresses that have changed. ``unwanted``: the addresses that were removed.
+        ``outdated``: the isolated addresses that have changed. ``unwanted``: all compared addresses that
+        are not in the table now.
         """
-        routed = self._table.addresses.intersection(self._isolated)
+        need_route = self._table.addresses.intersection(self._isolated)
         # Single routes are changed only if some routes stay, and only outdated addresses were removed.
-        some_routes_stay = bool(routed - outdated)
+        # ``routes_seen`` marks all isolated addresses as outdated, so after it all routes are replaced.
+        some_routes_stay = bool(need_route - outdated)
         only_outdated_were_removed = unwanted <= outdated
         if outdated and some_routes_stay and only_outdated_were_removed:
-            await self._table.change_routes(outdated & routed, outdated - routed)  # add, remove
+            added, removed = outdated & need_route, outdated - need_route
+            await self._table.change_routes(added, removed)
         elif outdated or unwanted:
-            await self._table.route(routed)  # replaces all
+            await self._table.route(need_route)  # replaces all
 
     def _reachable(self, addresses: Iterable[int], hidden: Sequence[IPv4Network]) -> Iterator[int]:
         """The given addresses that belong to a container, and to no other route, host or DNS server."""
         needed = set(map(_parse, self._needed()))
-        collides = cache(lambda subnet: any(route.hides_part_of(subnet) for route in self._routes))
+        has_other_route = cache(lambda subnet: any(route.hides_part_of(subnet) for route in self._routes))
         for number in addresses:
             address = IPv4Address(number)
             if (endpoint := self._isolated.get(number)) is not None:
-                is_reached = not collides(endpoint.addresses[0].network)
+                is_reached = not has_other_route(endpoint.addresses[0].network)
             else:
                 is_hidden = any(address in subnet for subnet in hidden)
                 is_reached = self._is_used(number) and address in self._range and not is_hidden

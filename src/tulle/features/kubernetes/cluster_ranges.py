@@ -45,7 +45,8 @@ _FALLBACKS = (DEFAULT_RANGE, IPv4Network("10.244.0.0/16"), IPv4Network("172.20.0
 class ClusterRanges(msgspec.Struct, frozen=True, kw_only=True):
     """The ranges that were found, by their source."""
 
-    of_proxy: tuple[Network, ...] | None = None  # kube-proxy's pod ranges; None if they were not found
+    of_proxy: tuple[Network, ...] | None = None
+    """kube-proxy's pod ranges. None: they are unknown. Empty: it is known that kube-proxy uses none."""
     of_kubeadm: tuple[Network, ...] = ()  # the pod ranges given to kubeadm
     of_nodes: tuple[Network, ...] = ()  # the ``podCIDRs`` of all Nodes
     services: tuple[Network, ...] = ()
@@ -65,14 +66,16 @@ class ClusterRanges(msgspec.Struct, frozen=True, kw_only=True):
         return self.of_proxy is None and not self.of_kubeadm and bool(self.of_nodes)
 
     def best_range(self) -> IPv4Network:
-        """The range for a new installation."""
+        """The range for a new installation: the cluster's own pod range if it is usable, else a fallback."""
         candidates = [*_ipv4(self.of_proxy or ()), *_ipv4(self.of_kubeadm), *self._around_pod_cidrs()]
         for candidate in candidates:
             if _is_valid(candidate) and not self.services_in(candidate):
                 return candidate
+        # The API server's ClusterIP is in the Service range, which may not be known otherwise.
         near_api = [address.supernet(new_prefix=_USUAL_PREFIX) for address in _ipv4(self.api_server)]
         avoided = [*_ipv4(self.services), *near_api]
-        return next((free for free in _FALLBACKS if not any(map(free.overlaps, avoided))), DEFAULT_RANGE)
+        usable = (fallback for fallback in _FALLBACKS if not any(map(fallback.overlaps, avoided)))
+        return next(usable, DEFAULT_RANGE)
 
     def services_in(self, pods: IPv4Network) -> str:
         """The Service addresses that overlap this range; "" if there are none."""
@@ -90,7 +93,7 @@ class ClusterRanges(msgspec.Struct, frozen=True, kw_only=True):
                     how_to_change(better),
                 )
             )
-        elif expected := self._other_range(pods):
+        elif expected := self._conflicting_range(pods):
             change = "" if better == pods else f", or {how_to_change(better)}"
             found.append(
                 Problem(
@@ -113,15 +116,21 @@ class ClusterRanges(msgspec.Struct, frozen=True, kw_only=True):
             )
         return found
 
-    def _other_range(self, pods: IPv4Network) -> IPv4Network | None:
-        """The range in which kube-proxy expects pods; None if it is unknown or agrees with ``pods``."""
+    def _conflicting_range(self, pods: IPv4Network) -> IPv4Network | None:
+        """The range in which kube-proxy expects pods; None if it is unknown or agrees with ``pods``.
+
+        kube-proxy's own range must contain ``pods``. A range from another source only has to overlap it.
+        """
         if self.of_proxy is not None:
             return next((other for other in _ipv4(self.of_proxy) if not pods.subnet_of(other)), None)
         guessed = _ipv4(self.of_kubeadm) or self._around_pod_cidrs()
         return guessed[0] if guessed and not pods.overlaps(guessed[0]) else None
 
     def _around_pod_cidrs(self) -> list[IPv4Network]:
-        """The ranges that contain the ``podCIDRs`` of all Nodes, from the usual size to the smallest."""
+        """The ranges that contain the ``podCIDRs`` of all Nodes, from the usual size to the smallest.
+
+        For 10.42.0.0/24 and 10.42.1.0/24, these are 10.42.0.0/16, /17, and so on to /23.
+        """
         parts = _ipv4(self.of_nodes)
         if not parts:
             return []
@@ -144,6 +153,7 @@ async def read(client: Client, nodes: Iterable[Node], own_name: str) -> ClusterR
     if proxy is None:
         of_proxy = await _of_running_proxy(client, own_name)
     else:
+        # In other modes, kube-proxy does not recognize pods by ``clusterCIDR``.
         detects_by_range = _setting(proxy, "detectLocalMode") in ([], ["ClusterCIDR"])
         of_proxy = _networks(_setting(proxy, "clusterCIDR") if detects_by_range else ())
     return ClusterRanges(
@@ -192,6 +202,7 @@ async def _service_cidrs(client: Client) -> list[str]:
 def _setting(config_map: KeyValues | None, name: str) -> list[str]:
     """The comma-separated items of a setting in the YAML or JSON files of a ConfigMap."""
     files = "\n".join(config_map.data.values()) if config_map is not None else ""
+    # Matches `name: a,b` and `"name": "a,b"`, except in a comment.
     found = re.search(rf"""^[^#\n]*\b{name}"?:[ \t]*["']?([\w.:/, ]*)""", files, re.MULTILINE)
     return found[1].replace(",", " ").split() if found else []
 

@@ -12,6 +12,9 @@ reported as leftovers. A Node's own value of the label is its *stage*:
     flannel     flannel        stay
     tulle       tulle          stay
     cleanup     tulle          are removed once no node uses flannel
+
+While a node has pods on flannel, or would start them there, it has a ``flannel_entry`` in tulle's ConfigMap
+(``nodes.registry.only``). ``nodes.own`` is this node's Node, and None until all Nodes are known.
 """
 
 import asyncio
@@ -82,12 +85,14 @@ class Migration:
         self._core, self._nodes, self._policies = core, nodes, policies
         self._range = core.addresses.allocator.config.allocation_range
         self._table = core.kernel.tables.own(MIGRATION)
-        self._hiding_routes: list[HostRoute] = []  # the host's routes that hide parts of the pod range
+        self._hiding_routes: list[HostRoute] = []
+        """The host's other routes into the pod range, which take packets away from tulle's bridge."""
         # The results of the last check:
         self._leftovers: dict[PodNetwork, Leftovers] = {}  # what other pod networks have on this node
         self._coexists: bool | None = None
-        """Whether the kernel is set up for flannel beside tulle; None before the first check."""
-        self._is_migrating = False
+        """Whether the kernel is set up for flannel beside tulle; None before the first check. True during a
+        migration, and also for as long as this node has leftovers of flannel."""
+        self._is_migrating = False  # whether any Node has the label
         self._stage = ""  # "": this Node has no label
         self.check = Check(
             "the list of other pod networks", self._reconcile, _INTERVAL, pace=0.2, expected=(ApiError,)
@@ -128,7 +133,7 @@ class Migration:
 
     @property
     def keeps_flannel(self) -> bool:
-        """Whether new pods of this node are meant to use flannel."""
+        """Whether new pods of this node are meant to use flannel: it has not been moved to tulle yet."""
         return self._is_migrating and self._stage not in (ON_TULLE, CLEANUP)
 
     def unavailable(self) -> str:
@@ -149,6 +154,7 @@ class Migration:
         return ""
 
     async def _reconcile(self) -> float | None:
+        """Carry out the stage. Returns the seconds until the next check; None for ``_INTERVAL``."""
         own = self._nodes.own
         if own is None:
             return None
@@ -165,20 +171,21 @@ class Migration:
 
         ``may_remove``: it is known that no node uses flannel, so the stage ``cleanup`` may remove it.
         """
-        has_pods = self._update_leftovers(may_remove)
+        flannel_has_pods = self._update_leftovers(may_remove)
         flannel = self._leftovers.get(FLANNEL)
         self._coexist(
             is_wanted=self._is_migrating or flannel is not None,
             flannel_links=flannel.links if flannel else [],
         )
         has_cni_file = flannel is not None and bool(flannel.files)
-        # The runtime uses the CNI file that sorts first. Without flannel's, tulle needs no precedence.
+        # The runtime uses the CNI file that sorts first. ``take_precedence`` adds or removes a link to
+        # tulle's file that sorts before flannel's file. Without flannel's file, that link is not needed.
         if not has_cni_file:
             cni_files.take_precedence(is_wanted=False)
         elif self._stage in _STAGES:  # a missing or mistyped label moves no pods
             cni_files.take_precedence(is_wanted=self._stage != ON_FLANNEL)
-        gets_new_pods = self.keeps_flannel and has_cni_file
-        return self._is_migrating and (has_pods or gets_new_pods)
+        flannel_gets_new_pods = self.keeps_flannel and has_cni_file
+        return self._is_migrating and (flannel_has_pods or flannel_gets_new_pods)
 
     def _update_leftovers(self, may_remove: bool) -> bool:
         """Find other pod networks, and clean flannel up if that is due. Returns whether flannel has pods."""
@@ -194,13 +201,15 @@ class Migration:
     def _coexist(self, is_wanted: bool, flannel_links: list[str]) -> None:
         """Set the kernel up for flannel beside tulle, or undo that.
 
+        The nftables table ``MIGRATION`` keeps flannel from masquerading pods and their clients.
+
         Proxy ARP is needed because tulle's pods take the whole range as their subnet, and so send ARP
         requests for flannel's pods. Reverse-path filtering must be loose, because requests and replies use
         different tunnels.
         """
         bridge = self._core.options.bridge
         had_table = MIGRATION.exists()
-        if is_wanted != self._coexists or self._table.difference():
+        if is_wanted != self._coexists or self._table.difference():  # or the kernel's table has changed
             self._table.write(migration_table(self._range, bridge) if is_wanted else [])
         if is_wanted:
             settings = {f"ipv4/conf/{link}/rp_filter": _LOOSE_RP_FILTER for link in (bridge, *flannel_links)}
@@ -303,9 +312,11 @@ class Migration:
         if outside := [subnet for subnet in subnets if not subnet.subnet_of(self._range)]:
             text = f"flannel's pods in {outside[0]} are masqueraded, because the pod range is {self._range}"
             yield Problem(code, text, "install tulle with flannel's range")
-        own = [address.ip for endpoint in self._core.containers.endpoints for address in endpoint.addresses]
-        own += [address.ip for address in self._core.addresses.held_by(EXPOSED_HOST)]
+        used_here = [
+            address.ip for endpoint in self._core.containers.endpoints for address in endpoint.addresses
+        ]
+        used_here += [address.ip for address in self._core.addresses.held_by(EXPOSED_HOST)]  # the node's own
         for node in nodes:
-            if hidden := [str(ip) for subnet in _pod_cidrs([node]) for ip in own if ip in subnet]:
+            if hidden := [str(ip) for subnet in _pod_cidrs([node]) for ip in used_here if ip in subnet]:
                 text = f"the podCIDR of {node.key} contains {some_of(hidden)}, which tulle uses on this node"
                 yield Problem(code, text, "delete that Node until the migration is complete")

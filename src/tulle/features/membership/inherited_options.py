@@ -1,5 +1,8 @@
 """Chooses and stores the defaults that a host takes from its cluster (``INHERITED``).
 
+These are ``container_ipv6``, ``weave_net_peers`` and the two ``PORT_LIMITS``. Options are identified by their
+field in ``LaunchOptions``, whose ``given`` lists the options that the user has set.
+
 When a host first starts, or moves to another cluster, it asks its peers for their values. If it has no peers,
 or none responds, it gets a new cluster's defaults. A flag always takes precedence.
 
@@ -9,7 +12,7 @@ which a host may open them. If the host has peers, but none of them sends the li
 (``late_inheritance``), or the user sets ``--published-addresses``.
 
 A host without the record was upgraded from 0.15, or is a Kubernetes node that replaces Weave Net. It has the
-values in ``OMITTED``.
+values in ``OMITTED``: containers always get IPv6, and Weave Net peers are allowed.
 """
 
 import asyncio
@@ -48,14 +51,14 @@ _DOCKER_TIMEOUT = 3.0
 
 
 class Missing(StrEnum):
-    """What a provisional record lacks."""
+    """What a provisional record lacks, and so what ``final_record`` takes from a neighbour."""
 
     ALL = "all"
     """A peer has sent invalid options. Or none has responded, although this host has a join token."""
     LIMITS = "limits"
     """A peer has responded, but without the limits of published ports."""
     LIMITS_IF_ANY = "limits-if-any"
-    """No peer has responded, so this host may be the first of a new cluster."""
+    """No peer has responded, so this host may be the first of a new cluster, which has no limits."""
 
 
 def _parsed(values: Mapping[str, str]) -> dict[str, object]:
@@ -72,9 +75,9 @@ def _decoded(value: bytes) -> dict[str, object]:
 
 INHERITED_RECORD = RecordKind(
     _KIND,
-    lambda record: _decoded(record.value) is not None,
-    "published ports open only on 127.0.0.1 until you set --published-addresses; also check --container-ipv6"
-    " and --weave-net-peers",
+    is_valid=lambda record: _decoded(record.value) is not None,
+    consequence="published ports open only on 127.0.0.1 until you set --published-addresses; also check"
+    " --container-ipv6 and --weave-net-peers",
     key=_KEY,
     of_cluster=True,
     substitute=lambda _: msgspec.json.encode({**NEW_CLUSTER, "published_addresses": "127.0.0.1"}),
@@ -94,7 +97,8 @@ def for_handshake(options: LaunchOptions) -> str:
     # Hosts that were off during `cluster encrypt` need its trusted subnets. Subnets that a user has set as an
     # option apply only to this host, so they are not announced.
     trusted = as_texts(options, {"trusted_subnets"} - options.given)
-    return json.dumps(as_texts(options, LEARNED) | to_pass_on(options) | trusted | knows)
+    for_join = as_texts(options, LEARNED)  # what `tulle join` takes, such as the MTU
+    return json.dumps(for_join | to_pass_on(options) | trusted | knows)
 
 
 def has_inherited(records: Sequence[Record]) -> bool:
@@ -158,10 +162,18 @@ def _record(values: dict[str, str], options: LaunchOptions) -> Record:
 
 
 def _ask_peers(peers: Sequence[str], options: LaunchOptions, password: bytes | None) -> dict[str, str]:
-    """The values for the record: those of the first tulle host that responds, or else defaults.
+    """The values for the record: those of the first peer that sends valid options.
 
-    The defaults are ``fallback``, and are provisional unless ``missing`` is None. Both change if a peer sends
-    invalid options, or runs Weave Net, which responds without options.
+    If no peer does, the values are ``fallback``, and they are provisional unless ``missing`` is None. The
+    first matching row applies:
+
+        case                                    fallback                           missing
+        a peer has sent invalid options         NEW_CLUSTER                        ALL
+        a peer runs Weave Net                   the defaults, allowing Weave Net   None
+        this host is upgraded, or has no peers  the defaults                       None
+        no peer has responded                   the defaults                       LIMITS_IF_ANY
+
+    With a join token, ``missing`` is ``ALL`` in every row.
     """
     deadline = time.monotonic() + _ASKING_TIME
     # An upgraded host gets here only after it has lost its state, as when a managed plugin is replaced by a
@@ -179,7 +191,7 @@ def _ask_peers(peers: Sequence[str], options: LaunchOptions, password: bytes | N
             log.warning("%s has sent invalid options of its cluster: %s", peer, error)
             fallback, missing = dict(NEW_CLUSTER), Missing.ALL
         else:
-            if announced is not None:
+            if announced is not None:  # None: the peer runs Weave Net
                 values = {field: text for field, text in announced.items() if field in INHERITED}
                 is_complete = announced.get(KNOWS_LIMITS) == "true" or options.is_upgraded
                 return values if is_complete else values | {_PROVISIONAL: Missing.LIMITS}

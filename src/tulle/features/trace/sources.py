@@ -1,4 +1,7 @@
-"""Where a trace's probes are sent from: a container's network namespace, or the host's own."""
+"""Where a trace's probes are sent from: a container's network namespace, or the host's own.
+
+In an ``InterfaceQuery``, ``address`` is the source's address, and ``other`` the other end of the traced path.
+"""
 
 import asyncio
 import os
@@ -51,7 +54,7 @@ class Source(ABC):
 
 
 class HostSource(Source):
-    """The host itself, if it is exposed or is a Kubernetes node."""
+    """The host itself, if it has an address from `daemon expose`, or is a Kubernetes node."""
 
     is_host = True
 
@@ -103,20 +106,23 @@ class ContainerSource(Source):
             link = find_link(host, endpoint.veth)
         if link is None:
             return Interface()
+        index_inside = link.peer  # of the container's end of the veth pair
         with netns_lookup.inside(endpoint.container):
-            found = interface.describe(link.peer, endpoint.mac, ipv4(query.other), query.port, query.udp)
+            found = interface.describe(index_inside, endpoint.mac, ipv4(query.other), query.port, query.udp)
         renamed = endpoint.interface not in ("", found.name) and bool(found.name)
         return structs.replace(found, renamed_from=endpoint.interface if renamed else "")
 
     def _missing_rule(self, query: InterfaceQuery) -> str:
         """The allow rule that the other end would need to connect; "" if it is allowed already."""
-        allowed, other = self._policy.permits_at(self.endpoint), ipv4(query.other)
+        permits = self._policy.permits_at(self.endpoint)  # the kernel's entries; None: it admits all senders
+        other = ipv4(query.other)
         transport = UDP if query.udp else TCP
         protocol = PING if query.port is None else transport
-        if allowed is None or accepts(allowed, query.outside, other, protocol, query.port or 0):
+        if permits is None or accepts(permits, query.outside, other, protocol, query.port or 0):
             return ""
-        who = self._policy.senders.rule_for(self.endpoint.network, other, query.outside)
-        return who if query.port is None else f"{who}:{query.port}{'/udp' * query.udp}"
+        # The sender as a rule would specify it: ``outside``, a name or an address.
+        sender = self._policy.senders.rule_for(self.endpoint.network, other, from_host=query.outside)
+        return sender if query.port is None else f"{sender}:{query.port}{'/udp' if query.udp else ''}"
 
     def _is_taken_over(self, address: str) -> bool:
         """Whether the address belongs to another host now, which may give it to another container."""
@@ -124,6 +130,7 @@ class ContainerSource(Source):
         return any(str(conflict.address) == address for conflict in conflicts)
 
     def resolver(self, server: DnsServer) -> str:
+        """The server in its resolv.conf, or else the server that tulle's DNS redirection knows for it."""
         configured = _dns_server_of(self.endpoint)
         if configured or server.probes is None:
             return configured
@@ -139,7 +146,7 @@ class Sources:
     async def at(self, text: str) -> Source:
         """The container or the host with this address. Raises UserError."""
         address = ipv4(text)
-        for endpoint in self._kernel.veths.endpoints.with_address(address):
+        for endpoint in self._kernel.veths.endpoints.with_address(address):  # take the first
             return ContainerSource(endpoint, self._node, self._kernel, self._policy)
         for exposed in await self._kernel.exposure.exposed():
             if exposed.address.ip == address:
@@ -157,8 +164,8 @@ class Sources:
 def _dns_server_of(endpoint: Endpoint) -> str:
     """The first IPv4 server in the container's resolv.conf, which need not be tulle; "" if it is unknown."""
     namespace = netns_lookup.parse_reference(endpoint.container.reference)
-    file = resolv_conf.NETNS_DIRECTORY / namespace.name / "resolv.conf"
-    if namespace.match("/proc/*/ns/net"):
+    file = resolv_conf.NETNS_DIRECTORY / namespace.name / "resolv.conf"  # as for `ip netns exec`
+    if namespace.match("/proc/*/ns/net"):  # the namespace of a process: read /proc/PID/root/etc/resolv.conf
         file = namespace.parents[1] / "root/etc/resolv.conf"
     try:
         servers = resolv_conf.read(file, os.O_NOFOLLOW).servers if path_exists(file) else ()

@@ -57,10 +57,13 @@ class InterfaceSetup:
         if not self.serves_external_clients:
             # The table gets its default route, but no rule that sends all packets there.
             return [*requests, reply_routing.reply_route(self.index, self.resolver)]
+        # The link group lets ``reply_routing.follow_own_routes`` write rules that ignore this link's routes.
         requests.append(reply_routing.own_group(self.index))
+        # The table gets its default route, and the rules that send packets from these addresses there.
         return requests + reply_routing.reply_through(self.index, self.resolver, sources)
 
     def ipv4_default_route(self) -> list[Request]:
+        """The main table's default route, through the network's own gateway or else through the host."""
         if self.resolver is None or self.bridge_mac is None or self.network.internal:
             return []
         return [netlink.default_gateway(self.index, IPv4Address(self.network.gateway or self.resolver))]

@@ -1,11 +1,11 @@
-"""The main table's rules that make the host the default gateway of container networks, which gives them
-egress.
+"""The rules in tulle's main nftables table that make the host the default gateway of container networks,
+which gives them egress.
 
 The containers' default gateway is the DNS server's address, which every host has on its own bridge. A
 container's packet gets the mark ``ROUTED`` when it arrives there, and the reply gets the same mark from its
-conntrack entry. The marks select the routes (``marks``), so the host needs no routes to containers, and other
-machines cannot connect to them. A container's IPv6 address contains its IPv4 address, so the same networks
-have egress over both IP versions.
+conntrack entry. `ip rule` entries route packets by their mark (``marks``), so the host needs no routes to
+containers, and other machines cannot connect to them. A container's IPv6 address contains its IPv4 address,
+so the same networks have egress over both IP versions.
 
 The host does not forward from one container network to another. It does forward to the bridges of other
 software's containers and VMs, where that software's rules decide. docker_gwbridge is an exception: its
@@ -33,6 +33,7 @@ from tulle.host.nftables.expressions import (
     NOT_ESTABLISHED,
     NOT_TRANSLATED,
     RETURN,
+    Expression,
     any_of,
     field,
     match,
@@ -116,34 +117,37 @@ def routed_rules(gateway: Gateway | None, routed: Routed, uplinks: Sequence[str]
 
 def neighbour_rule(gateway: Gateway) -> Rule:
     """Mark the neighbour advertisements of containers, which firewalld would drop: see ``_marking``."""
-    arriving = [match(meta("iifname"), gateway.bridge), match(field("ether", "daddr"), gateway.mac)]
+    arriving = _to_bridge_mac(gateway)
     neighbour = match(field("icmpv6", "type"), "nd-neighbor-advert")
     return "marked", "neighbours", [neighbour, *arriving, IS_LOCAL, marks.give(marks.PACKET, marks.ROUTED)]
+
+
+def _to_bridge_mac(gateway: Gateway) -> list[Expression]:
+    """Match the frames that containers send to the bridge's own MAC address. All others are only bridged."""
+    return [match(meta("iifname"), gateway.bridge), match(field("ether", "daddr"), gateway.mac)]
 
 
 def _marking(gateway: Gateway) -> list[Rule]:
     """Mark containers' packets and their replies ``ROUTED``.
 
-    Only packets to the bridge's own MAC address are marked, because all others are bridged, not routed.
-
     firewalld drops an IPv6 packet unless the route back to its source uses the incoming interface, and it
     looks that route up with the packet's mark. To pass this check, containers' neighbour advertisements get
-    ``ROUTED`` before it, but replies from outside only after it.
+    ``ROUTED`` before it (in ``marked``), but replies from outside only after it (in ``before_routing``).
     """
-    arriving = [match(meta("iifname"), gateway.bridge), match(field("ether", "daddr"), gateway.mac)]
+    arriving = _to_bridge_mac(gateway)
     mark_connection, mark_packet = (marks.give(on, marks.ROUTED) for on in (marks.CONNECTION, marks.PACKET))
     rules: list[Rule] = [("marked", "replies", [IS_REPLY, RETURN])]  # for speed: no later rule marks them
     # After a conntrack flush, a container's segment on an open connection with Docker's proxy looks like a
     # new connection. Letting it pass is safe: the host's TCP stack resets it if there is no such connection.
     rules.append(("marked", "open connections of this host", [ON_GWBRIDGE, IS_ACK, IS_LOCAL, RETURN]))
     rules.append(("marked", f"only replies on {GWBRIDGE}", [ON_GWBRIDGE, NOT_ESTABLISHED, DROP]))
-    for protocol, own in (("ip", gateway.address), ("ip6", RESOLVER_6)):
-        routed, unrouted = EGRESS_SETS[protocol], NO_EGRESS_SETS[protocol]
+    for protocol, gateway_ip in (("ip", gateway.address), ("ip6", RESOLVER_6)):
         source = field(protocol, "saddr")
-        outbound = [*arriving, match(field(protocol, "daddr"), str(own), "!=")]  # not to the gateway itself
-        is_egress = match(source, f"@{routed}"), IS_REQUEST
+        outbound = [*arriving, match(field(protocol, "daddr"), str(gateway_ip), "!=")]
+        lacks_egress = match(source, f"@{NO_EGRESS_SETS[protocol]}")
+        is_egress = match(source, f"@{EGRESS_SETS[protocol]}"), IS_REQUEST
         rules += [
-            ("marked", "networks without a gateway", [match(source, f"@{unrouted}"), *outbound, RETURN]),
+            ("marked", "networks without a gateway", [lacks_egress, *outbound, RETURN]),
             ("marked", "from containers", [*outbound, *is_egress, mark_connection, mark_packet, RETURN]),
         ]
     routed_connection = marks.has(marks.CONNECTION, marks.ROUTED)
@@ -157,7 +161,10 @@ def _marking(gateway: Gateway) -> list[Rule]:
 
 
 def _forwarding(gateway: Gateway, uplinks: Sequence[str]) -> list[Rule]:
-    """Drop packets to other container networks, mark those to other local bridges, and masquerade egress."""
+    """Drop packets to other container networks, mark those to other local bridges, and masquerade egress.
+
+    The mark ``OTHER_BRIDGE`` replaces ``ROUTED``, so that the other bridge's firewall rules decide.
+    """
     egress = [match(meta("iifname"), gateway.bridge), marks.has(marks.PACKET, marks.ROUTED)]
     to_bridge = match(meta("oifname"), gateway.bridge)
     to_local = [match(meta("oifkind"), "bridge")]  # to any bridge but an uplink

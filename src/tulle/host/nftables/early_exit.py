@@ -29,6 +29,9 @@ comparisons, and a lookup in a set even longer.
 _ENDS = {"dport": ("to", 16), "sport": ("from", 0)}
 """For the destination and the source port: the word for rule comments, and the port's offset in bits."""
 
+type _Selector = str | tuple[str, int]
+"""The name of one of the given ``selectors``, or a port such as ``("dport", 53)``."""
+
 
 def with_early_exits(
     rules: Iterable[Rule], chains: Iterable[str], selectors: Mapping[str, Expression]
@@ -52,16 +55,20 @@ def with_early_exits(
 
 def _covering(rules: Iterable[Rule], selectors: Mapping[str, Expression]) -> dict[str, Expression]:
     """The selectors that together cover all these rules, by comment; empty if a rule has no selector."""
-    # Choose greedily, beginning with the rules that have the fewest alternatives. If the selectors so far do
-    # not cover a rule, add its first alternative.
-    choices = sorted((_choices(_conditions(rule), selectors) for rule in rules), key=len)
-    if not all(choices):
+    # Choose greedily, beginning with the rules that have the fewest choices. If the selectors so far do not
+    # cover a rule, add its first choice.
+    choices_by_rule = sorted((_choices(_conditions(rule), selectors) for rule in rules), key=len)
+    if not all(choices_by_rule):
         return {}
-    used: set[str | tuple[str, int]] = set()
-    for options in choices:
-        if not any(option <= used for option in options):
-            used |= options[0]
-    # Turn the chosen names and ports into conditions.
+    used: set[_Selector] = set()
+    for choices in choices_by_rule:
+        if not any(choice <= used for choice in choices):
+            used |= choices[0]
+    return _as_conditions(used, selectors)
+
+
+def _as_conditions(used: set[_Selector], selectors: Mapping[str, Expression]) -> dict[str, Expression]:
+    """The nftables conditions for these selectors, by comment."""
     needed = {name: selector for name, selector in selectors.items() if name in used}
     for end, (word, offset) in _ENDS.items():
         ports = sorted(each[1] for each in used if isinstance(each, tuple) and each[0] == end)
@@ -74,27 +81,26 @@ def _covering(rules: Iterable[Rule], selectors: Mapping[str, Expression]) -> dic
     return needed
 
 
-def _choices(
-    conditions: Sequence[Expression], selectors: Mapping[str, Expression]
-) -> list[set[str | tuple[str, int]]]:
+def _choices(conditions: Sequence[Expression], selectors: Mapping[str, Expression]) -> list[set[_Selector]]:
     """The alternative ways to select all packets that meet a rule's conditions.
 
-    Each alternative is a set of selectors: the name of one of ``selectors``, or ports such as ``("dport",
-    53)``. Ports come first, because they are compared faster than interfaces, marks and connections.
+    Each choice is a set of selectors that are needed together. For example, a rule for ports 53 and 80 from
+    the bridge can have ``{("dport", 53), ("dport", 80)}``, and a set with only the bridge's selector. Ports
+    come first, because they are compared faster than interfaces, marks and connections.
     """
-    found: list[set[str | tuple[str, int]]] = [
+    by_port: list[set[_Selector]] = [
         {(end, port) for port in ports} for end in _ENDS if (ports := _ports(conditions, end))
     ]
-    return found + [
+    return by_port + [
         {name} for name, selector in selectors.items() if any(_implies(each, selector) for each in conditions)
     ]
 
 
 def _implies(condition: Expression, selector: Expression) -> bool:
-    """Whether every packet that meets the condition meets the selector."""
+    """Whether every packet that meets the condition meets the selector, which may be wider."""
     match condition["match"], selector["match"]:
-        case {"op": "==", "left": left, "right": str(name)}, {"op": "==", "right": str(start)} as wide:
-            return left == wide["left"] and fnmatchcase(name, start)  # "tulle-wg" implies "tull*"
+        case {"op": "==", "left": left, "right": str(name)}, {"op": "==", "right": str(pattern)} as wide:
+            return left == wide["left"] and fnmatchcase(name, pattern)  # "tulle-wg" implies "tull*"
         case {"op": "==", "left": left, "right": int(value)}, {"op": "!=", "left": wide_left, "right": 0}:
             (where, _), (wide_where, mask) = _masked(left), _masked(wide_left)
             return where == wide_where and bool(value & mask)  # "mark & 7 == 5" implies "mark & 12 != 0"
@@ -109,12 +115,15 @@ def _masked(left: Expression) -> tuple[Expression, int]:
 
 def _conditions(rule: Rule) -> list[Expression]:
     """The conditions before a rule's first action. Later conditions do not prevent that action."""
-    return list(takewhile(lambda expression: "match" in expression, rule[2]))
+    _, _, expressions = rule
+    return list(takewhile(lambda expression: "match" in expression, expressions))
 
 
 def _has_effect(rule: Rule) -> bool:
     """False for a rule that only accepts or returns: a packet that skips the chain is accepted too."""
-    return rule[2][len(_conditions(rule)) :] not in ([ACCEPT], [RETURN])
+    _, _, expressions = rule
+    from_first_action = expressions[len(_conditions(rule)) :]
+    return from_first_action not in ([ACCEPT], [RETURN])
 
 
 def _ports(conditions: Iterable[Expression], end: str) -> Sequence[int]:

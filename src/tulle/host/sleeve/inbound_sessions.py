@@ -1,14 +1,16 @@
 """Tracks the end-to-end encrypted sessions in which one peer sends to this host over a relay, and rejects
 replayed datagrams. ``end_to_end`` explains sessions.
 
-The sender picks a random number for each session, and derives its key from that number and a ``Pairing``: one
-key pair of this host, and one of the sender. Several pairings are valid while keys are renewed, and a
-datagram does not say which it uses. So a new session tries all of them as candidates, until one decrypts.
+The sender picks a random session number (``session_id``), and derives the session's key from that number and
+a ``Pairing``: one key pair of this host, and one of the sender. Several pairings are valid while keys are
+renewed, and a datagram does not say which it uses. So a new session tries all of them as candidates, until
+one decrypts.
 
 A relay could record a session, and replay it for as long as its keys are valid. So when a session ends here,
-its next datagram number is remembered until our key pair expires.
+its next datagram number is remembered until our key pair expires. If the session sends again, it is reopened
+at that number.
 
-A ``Run`` is consecutive datagrams of one unit, which is what was encrypted as a whole.
+A *unit* is what the sender has encrypted as a whole. A ``Run`` is consecutive datagrams of one unit.
 """
 
 from collections.abc import Callable
@@ -34,16 +36,19 @@ class _Ended(NamedTuple):
     """Where an ended session stopped, so that its earlier datagrams cannot be replayed."""
 
     pairing: Pairing
-    next_number: int
+    next_number: int  # datagrams with a lower number are dropped
     key_position: tuple[bytes, float, int]  # the arguments for ``ReceivingKeys``
 
 
 class _Session:
-    """An open session, which continues an ``ended`` one if given. It is a ``receiving.UnitHandler``."""
+    """An open session. ``ended``: where it stopped before; None for a new session.
+
+    ``receiver`` decrypts the units, and calls the two ``*_received`` methods (``receiving.UnitHandler``).
+    """
 
     def __init__(self, opened: Opened, clock: Callable[[], float], ended: _Ended | None) -> None:
         self.pairing = ended.pairing if ended else None
-        """None until a unit was decrypted."""
+        """The candidate that has decrypted a unit; None until one has."""
         self.candidates: dict[ReceivingKeys, Pairing] = {}
         self.keyring = Keyring(ReceivingKeys(*ended.key_position) if ended else None)
         self.receiver = PathReceiver(self.keyring, opened, clock, ended.next_number if ended else 0)
@@ -94,54 +99,55 @@ class InboundSessions:
         self._secrets = {
             pairing: known.get(pairing) or keys.secret(self._peer, pairing) for pairing in pairings
         }
-        for number, session in list(self._open.items()):
-            if session.pairing is None and pairings:  # nothing was decrypted yet
-                self._set_candidates(number, session)
+        for session_id, session in list(self._open.items()):
+            if session.pairing is None and pairings:  # nothing was decrypted yet, so try the new pairings
+                self._set_candidates(session_id, session)
             elif session.pairing not in pairings:
-                self._end(number)
+                self._end(session_id)
         self._prune_ended()
 
     def take(self, run: Run) -> tuple[list[memoryview], int]:
         """Returns the frames that these datagrams complete, and the number of dropped datagrams."""
-        session = self._open.get(run.path) or self._begin(run.path)  # ``path`` is the session number
+        session_id = run.path  # in a session, that header field has the session number
+        session = self._open.get(session_id) or self._begin(session_id)
         if session is None:
-            return [], run.number  # all datagrams of the run are dropped
+            return [], run.number  # how many datagrams the run has: all are dropped
         dropped_before = session.receiver.dropped
         frames = session.take(run)
         return frames, session.receiver.dropped - dropped_before
 
-    def _begin(self, number: int) -> _Session | None:
+    def _begin(self, session_id: int) -> _Session | None:
         """Open a new session, or continue an ended session. None if that has no valid keys any more."""
-        if number in self._ended and self._ended[number].pairing not in self._secrets:
+        if session_id in self._ended and self._ended[session_id].pairing not in self._secrets:
             return None
-        session = _Session(self._opened, self._clock, self._ended.pop(number, None))
+        session = _Session(self._opened, self._clock, self._ended.pop(session_id, None))
         if session.pairing is None:
-            self._set_candidates(number, session)
+            self._set_candidates(session_id, session)
         self._make_room()
-        self._open[number] = session
+        self._open[session_id] = session
         return session
 
-    def _set_candidates(self, number: int, session: _Session) -> None:
+    def _set_candidates(self, session_id: int, session: _Session) -> None:
         session.candidates = {
-            ReceivingKeys(session_secret(secret, self._peer, number), self._clock()): pairing
+            ReceivingKeys(session_secret(secret, self._peer, session_id), self._clock()): pairing
             for pairing, secret in self._secrets.items()
             if secret is not None
         }
         session.keyring.set_candidates(session.candidates)
 
     def _make_room(self) -> None:
-        """End the sessions in which nothing was decrypted, and the oldest session if there are too many."""
+        """Forget the sessions in which nothing was decrypted, and end the oldest if there are too many."""
         self._open = {
-            number: session for number, session in self._open.items() if session.pairing is not None
+            session_id: session for session_id, session in self._open.items() if session.pairing is not None
         }
         if len(self._open) >= MAX_SESSIONS:
             self._end(next(iter(self._open)))
             self._prune_ended()
 
-    def _end(self, number: int) -> None:
-        session = self._open.pop(number)
+    def _end(self, session_id: int) -> None:
+        session = self._open.pop(session_id)
         if session.pairing is not None and (keys := session.keyring.current) is not None:
-            self._ended[number] = _Ended(session.pairing, session.receiver.next, keys.position())
+            self._ended[session_id] = _Ended(session.pairing, session.receiver.next, keys.position())
 
     def _prune_ended(self) -> None:
         """Forget the ended sessions whose key pair has expired, and the oldest beyond ``MAX_REMEMBERED``.
@@ -150,7 +156,9 @@ class InboundSessions:
         """
         latest = list(self._ended.items())[-MAX_REMEMBERED:]
         self._ended = {
-            number: ended for number, ended in latest if ended.pairing.generation in self._generations
+            session_id: ended for session_id, ended in latest if ended.pairing.generation in self._generations
         }
-        current = sum(ended.pairing.generation == self._generations[0] for ended in self._ended.values())
-        self.is_crowded = current > MAX_REMEMBERED // 4
+        with_current_key_pair = sum(
+            ended.pairing.generation == self._generations[0] for ended in self._ended.values()
+        )
+        self.is_crowded = with_current_key_pair > MAX_REMEMBERED // 4

@@ -75,19 +75,21 @@ relay try it again within this time.
 class RelayRules:
     """Keeps the nftables tables equal to a ``RelayTables``. It is a ``Part`` of the reconciler.
 
-    ``set_gro`` turns GRO on or off for the mesh's socket.
+    ``tables`` is the desired state, and not an nftables table: the ``paths`` on which this host is an end,
+    and the ``clients`` that it relays for. ``set_gro`` turns GRO on or off for the mesh's socket.
     """
 
     def __init__(self, own_tables: OwnTables, mesh_port: int, set_gro: Callable[[bool], None]) -> None:
         """Takes over the tables of an earlier daemon. Blocking. Raises OSError."""
         self._port, self._set_gro = mesh_port, set_gro
         self._owned = {table.family: own_tables.own(table) for table in RELAY.values()}
+        """The two nftables tables, by family: "ip" and "ip6"."""
         self._lock = threading.Lock()
         self._is_written = False  # whether the last write has succeeded. Otherwise ``differences`` retries
         self._rejection, self._rejected_at = "", 0.0  # the kernel's last error, and its time
         comments = [comment for table in self._owned.values() for comment in table.comments()]
         self.tables = RelayTables(_parse(comments, RelayedPath), _parse(comments, RelayClient))
-        self._was_relay = bool(self.tables.clients)  # at the last ``_queue_differences``
+        self._was_relay = bool(self.tables.clients)  # at the last ``_fair_queue_differences``
         self.use(self.tables)
 
     def use(self, tables: RelayTables) -> None:
@@ -117,6 +119,7 @@ class RelayRules:
         ]
 
     async def differences(self, complete: bool) -> list[Difference]:
+        """See ``Part``. ``complete`` is False if the kernel has sent no notification since the last check."""
         if not self._is_written:
             await asyncio.to_thread(self._try_write)
             return []
@@ -124,9 +127,9 @@ class RelayRules:
         changed = [
             found for table in self._owned.values() for found in await table.differences(complete, restore)
         ]
-        return changed + await self._queue_differences(complete)
+        return changed + await self._fair_queue_differences(complete)
 
-    async def _queue_differences(self, complete: bool) -> list[Difference]:
+    async def _fair_queue_differences(self, complete: bool) -> list[Difference]:
         """On a relay: the interfaces with ``fq`` that lack the program of ``fair_queue``.
 
         If this host has just stopped being a relay, the programs are removed.
@@ -140,11 +143,11 @@ class RelayRules:
             return []
         return [
             Difference(
-                "program",
-                f"the program that lets relayed packets pass fq on {interfaces.name_of(link)}",
-                "is missing",
-                partial(asyncio.to_thread, fair_queue.prepare, link),
-                expected=True,
+                kind="program",
+                what=f"the program that lets relayed packets pass fq on {interfaces.name_of(link)}",
+                wrong="is missing",
+                restore=partial(asyncio.to_thread, fair_queue.prepare, link),
+                expected=True,  # this is normal, so the repair is neither counted nor logged
             )
             for link in await asyncio.to_thread(fair_queue.unprepared_links)
         ]
@@ -177,7 +180,8 @@ def _rules(tables: RelayTables, family: str, mesh_port: int) -> list[nft.Rule]:
     """
     paths = _of_family(tables.paths, family)
     to_alias = match(_DESTINATION_PORT, {"range": [ALIAS_PORTS[0], ALIAS_PORTS[-1]]})
-    # A rule is (chain, comment, expressions). ``rewriting`` builds the rules that change a matching packet.
+    # A rule is (chain, comment, expressions). ``rewriting`` builds the rules that change a received packet,
+    # from a chain, a comment, the conditions, the changes, and the final statements.
     rules: list[nft.Rule] = [
         ("leaving", "", [to_alias, match(field(family, "daddr"), relay_ip), *_alternate_ttl(family)])
         for relay_ip in sorted({path.ip for path in paths})

@@ -8,11 +8,13 @@ The latest configuration must win, even if the current link was configured on th
 ranks above the earlier targets, and above ``seen``, the highest preference that any link of this host has
 had. For example, after a link with preference 4, ``host connect a b`` gives ``a`` 6 and ``b`` 5.
 
-If the operator specifies a DNS name again, it may resolve to a new address by now. The new preference must
-then replace a link to the old address. That takes three steps:
+Repeating a command must not replace a link. So if a link already uses a target's address, the connector
+usually lowers the target to that link's preference again (``keep_link_preference`` in ``target_table``). But
+a DNS name that is specified again may resolve to a new address by now, which must replace the link to the old
+address. That takes three steps:
 
-1. ``add`` keeps the old addresses, and sets ``preference_if_moved``.
-2. ``resolved`` finds a new address, applies that preference, and sets ``may_outrank_link``.
+1. ``add`` keeps the old addresses, and saves the new, high preference as ``preference_if_moved``.
+2. ``resolved`` finds a new address, restores that preference, and sets ``may_outrank_link``.
 3. The connector checks for a link with a lower preference, and clears that flag.
 """
 

@@ -35,9 +35,15 @@ MAX_SIZE = 1 << 20  # likewise for the bytes in a file
 def dropped(labels: Mapping[str, str]) -> int | None:
     """Check the Compose files of the container with these labels. Blocking.
 
-    If a network has default deny only as an option, which Podman drops, returns the number of all
-    default-deny networks in the files. Otherwise returns 0, or None if a file cannot be read.
+    The result becomes ``ContainerInfo.dropped_default_deny``:
+
+    - 0: nothing was dropped.
+    - A positive number: some network has default deny only as an option. This is the number of all
+      default-deny networks in the files, which ``features/policy/status.py`` compares with those that exist.
+      A Docker host, which keeps the option, may have created them.
+    - None: a file cannot be read.
     """
+    # Compose labels each container with the paths of its files, separated by commas.
     files, directory = labels.get(f"{PROJECT}.config_files"), labels.get(f"{PROJECT}.working_dir", "")
     if files is None or _PODMAN_COMPOSE in labels:
         return 0
@@ -94,7 +100,8 @@ def _denying_by_label(
 ) -> set[str]:
     """The networks that certainly have default deny as a label.
 
-    The order of the files is ignored, so a label applies only if no file overrides it.
+    The order of the files is ignored, so a label applies only if no file overrides it. ``option_values``: the
+    texts that enable the default-deny option, by network name.
     """
     labelled, overridden = set[str](), set[str]()
     for network in networks:

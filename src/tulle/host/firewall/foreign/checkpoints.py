@@ -142,6 +142,7 @@ CHAINS = (
 )
 
 _HAS_ROUTE = match(route("oif"), 0, "!="), match(route("type"), "local", "!=")
+"""Match packets that the host can forward: it has a route to their destination, which is not local."""
 _LACKS_CONNECTION_MARK = marks.has(marks.CONNECTION, marks.ROUTED, "!=")
 _EGRESS_SET, _NO_EGRESS_SET, _CONTAINERS = "@routed", "@unrouted", "@containers"
 """This table's own sets: the subnets whose default gateway is this host, their parts without egress, and all
@@ -153,14 +154,22 @@ def table(
 ) -> list[nft.Command]:
     """The commands that create the table of one IP version.
 
-    ``exposed``: the subnets that this host has routes to, so that their packets need no mark.
+    ``exposed``: the IPv4 subnets that this host has routes to, so that their packets need no mark.
     """
-    containers = collapse_addresses([*routed.networks, *filter(None, [gateway.inside])])
-    subnets: dict[str, Sequence[IPv4Network] | Sequence[IPv6Network]] = {
-        name: [*networks] if version == 4 else [*map(subnet_with_prefix, networks)]
-        for name, networks in ((_EGRESS_SET, routed.networks), (_NO_EGRESS_SET, routed.without))
-    }
-    subnets[_CONTAINERS] = [*containers] if version == 4 else [PREFIX]
+    subnets: dict[str, Sequence[IPv4Network] | Sequence[IPv6Network]]
+    if version == 4:
+        containers = collapse_addresses([*routed.networks, *filter(None, [gateway.inside])])
+        subnets = {
+            _EGRESS_SET: [*routed.networks],
+            _NO_EGRESS_SET: [*routed.without],
+            _CONTAINERS: [*containers],
+        }
+    else:
+        subnets = {
+            _EGRESS_SET: [*map(subnet_with_prefix, routed.networks)],
+            _NO_EGRESS_SET: [*map(subnet_with_prefix, routed.without)],
+            _CONTAINERS: [PREFIX],
+        }
     kind = f"ipv{version}_addr"
     sets = [
         nft.Set(name.removeprefix("@"), kind, list(map(prefix, members)), {"flags": ["interval"]})
@@ -174,6 +183,8 @@ class _Rules:
     """Builds the counting rules of one IP version, with a method for each ``StackPath``.
 
     A rule is its chain, a comment, and its matches followed by the counters that it increments.
+    ``IS_FIRST`` matches a connection's first packet, ``IS_REQUEST`` all packets in that direction, and
+    ``TRANSLATED`` a connection with DNAT.
     """
 
     def __init__(self, version: int, gateway: Gateway, exposed: Sequence[IPv4Network]) -> None:
@@ -284,11 +295,13 @@ class _Rules:
         entered, left, unmarked = self._counters(_HOST)
         yield "sent", "", [IS_SYN, match(self._destination, _CONTAINERS), entered]
         local_syn = IS_SYN, match(meta("iif"), 0)  # no incoming interface: this host has sent it
-        from_uplink = (match(self._source, own, "!=") for own in (_EGRESS_SET, self._gateway_ip))
-        missed_snat = match(marks.CONNECTION, 0, "!="), HAS_NO_SNAT, NOT_TRANSLATED, *from_uplink
+        # The source is neither in a container subnet nor the containers' default gateway.
+        has_uplink_source = [match(self._source, own, "!=") for own in (_EGRESS_SET, self._gateway_ip)]
+        has_any_mark = match(marks.CONNECTION, 0, "!=")
+        missed_snat = has_any_mark, HAS_NO_SNAT, NOT_TRANSLATED, *has_uplink_source
         to_container = self._to_bridge, *self._needs_mark(self._destination)
         yield "leaving", "no reply could return", [*local_syn, *to_container, *missed_snat, unmarked, RETURN]
-        was_to_container = match(tracked_destination(self._protocol, "original"), _CONTAINERS)
+        was_to_container = match(tracked_destination(self._protocol, "original"), _CONTAINERS)  # before DNAT
         yield "leaving", "", [*local_syn, was_to_container, left]
 
     def _host_reply(self) -> Iterator[Rule]:
@@ -299,6 +312,7 @@ class _Rules:
         """
         entered, left, _ = self._counters(_HOST_REPLY)
         not_to_gateway = match(self._destination, self._gateway_ip, "!=")
+        # With RETURN, a packet that matches both rules counts only once.
         for to_host in (match(self._destination, self._host_sources), IS_LOCAL):
             yield "arrived", "", [IS_SYN_ACK, *self._to_host_mac, not_to_gateway, to_host, entered, RETURN]
         reply = IS_SYN_ACK, self._from_bridge

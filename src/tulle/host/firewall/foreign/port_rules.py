@@ -4,7 +4,8 @@ A published port is forwarded, so input chains never see its clients. tulle ther
 itself, without I/O. ``restrictions`` returns the clients that they would admit, and
 ``firewall/restricted_ports.py`` forwards only those.
 
-A rule *names* a port if it matches that port number explicitly. A chain restricts a port in two cases:
+A rule *names* a port if it matches that port number explicitly. An *unknown client* has an address that no
+allowlist contains. A chain restricts a port in two cases:
 
 - A rule that names the port drops an unknown client.
 - A rule that names the port accepts a list of sources or interfaces, and the chain drops other clients.
@@ -15,11 +16,13 @@ anyway and the ban names it, as in `ufw deny from ADDRESS to any port 8080`.
 
 Rules compare only a few ranges of ports and addresses, and a few interface names. The bounds of these ranges
 cut all ports and addresses into *segments*, within which all packets have the same fate. So it is enough to
-evaluate one sample packet for each segment.
+evaluate one sample packet for each segment. A sample ``Packet`` has only some fields, so ``matches`` returns
+True, False, or None if the result is unknown or depends on another field. A condition with a ``lookup`` tests
+a *named set* of nftables, whose addresses tulle cannot list.
 """
 
 from bisect import bisect_left, bisect_right
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from fnmatch import fnmatchcase
 from ipaddress import IPv4Address, IPv6Address, ip_address, summarize_address_range
 from itertools import pairwise
@@ -175,6 +178,14 @@ class _Outcome(NamedTuple):
     denied: int  # dropped by a rule that names the port, or after a jump that names it
 
 
+class _Visit(NamedTuple):
+    """A chain, with what the jumps to it have already required of a packet."""
+
+    chain: str
+    names_port: bool
+    clients: list[Condition]  # the conditions that only some clients meet
+
+
 class _InputChain:
     """A base chain and the chains that it calls, without the rules that never restrict a port."""
 
@@ -191,22 +202,22 @@ class _InputChain:
     def outcome(self, packet: Packet, sources: _Sources) -> _Outcome:
         """Evaluate a packet for all sources at once. In the result, the chain's policy has been applied."""
 
-        def walk(chain: str, pending: int, is_named: bool) -> _Outcome:
-            """``pending``: the sources without a verdict. ``is_named``: a jump to here has named the port."""
+        def walk(chain: str, pending: int, jump_names_port: bool) -> _Outcome:
+            """Evaluate one chain for the sources in ``pending``, which have no verdict yet."""
             accepted = returned = denied = 0
             for rule in self._rules.get(chain, ()):
-                has_port = is_named or _names_port(rule, packet)
-                matched, is_certain = _match(rule, packet, sources, has_port)
+                names_port = jump_names_port or _names_port(rule, packet)
+                matched, is_certain = _match(rule, packet, sources, names_port)
                 matched &= pending
                 if not matched:
                     continue
-                if rule.target:
-                    result = walk(rule.target, matched, has_port)
+                if rule.target:  # a jump or a goto
+                    result = walk(rule.target, matched, names_port)
                 else:
                     result = _Outcome(
                         accepted=matched if rule.verdict is Verdict.ACCEPT else 0,
                         returned=matched if rule.verdict is Verdict.RETURN else 0,
-                        denied=matched if rule.verdict is Verdict.DROP and has_port else 0,
+                        denied=matched if rule.verdict is Verdict.DROP and names_port else 0,
                     )
                 handled = matched  # the sources that do not simply continue with the next rule
                 if _looks_up_destination(rule):  # the set may lack this address, so only its drops apply
@@ -224,55 +235,59 @@ class _InputChain:
                     returned |= result.returned
             return _Outcome(accepted, returned | pending, denied)
 
-        accepted, returned, denied = walk(self._base.name, sources.all, is_named=False)
+        accepted, returned, denied = walk(self._base.name, sources.all, jump_names_port=False)
         if not self._base.has_drop_policy:
             accepted |= returned
         return _Outcome(accepted, returned=0, denied=denied)
 
-    def admits_unknown(self, packet: Packet) -> bool:
+    def has_inexpressible_clients(self, packet: Packet) -> bool:
         """Whether the chain may accept this packet by a condition that a ``Restriction`` cannot express."""
-        return any(
+        # An allowlist selects clients by a named set, or by something other than source and interface.
+        if any(
             condition.lookup is not None or condition.field not in (Field.SOURCE, Field.INCOMING)
             for clients in self.allowlists(packet)
             for condition in clients
-        ) or any(
+        ):
+            return True
+        # A rule may let the packet pass if its destination is in a named set.
+        return any(
             _looks_up_destination(rule) and rule.verdict is not Verdict.DROP
             for rule in self.all_rules()
             if rule.matches(packet) is not False
         )
 
-    def allowlists(self, port: Packet) -> Iterator[list[Condition]]:
+    def allowlists(self, sample: Packet) -> Iterator[list[Condition]]:
         """Find the port's allowlists: the rules that name it, and let only some clients pass.
 
-        ``port`` is a sample packet to the port, without a source or an interface. For each such rule, yield
-        the conditions that select its clients.
+        ``sample`` is a packet to the port, without a source or an interface. For each such rule, yield the
+        conditions that select its clients, including the conditions of the jumps to its chain.
         """
-        # The chains to visit, whether a jump there has named the port, and the jumps' conditions for clients.
-        paths: list[tuple[str, bool, list[Condition]]] = [(self._base.name, False, [])]
-        for chain, is_named, selected in paths:  # the loop appends to the list
-            for rule in self._rules.get(chain, ()):
-                if rule.matches(port) is False:
+        visits = [_Visit(self._base.name, names_port=False, clients=[])]
+        for visit in visits:  # the loop appends to the list
+            for rule in self._rules.get(visit.chain, ()):
+                if rule.matches(sample) is False:
                     continue
-                has_port = is_named or _names_port(rule, port)
-                clients = [*selected, *(each for each in rule.conditions if _selects_clients(each, port))]
-                if rule.target and (rule.target, has_port, clients) not in paths:
-                    paths.append((rule.target, has_port, clients))
-                elif rule.verdict is Verdict.DROP:  # only a negation, as in `! -s LAN -j DROP`, is a list
+                names_port = visit.names_port or _names_port(rule, sample)
+                clients = visit.clients + [each for each in rule.conditions if _selects_clients(each, sample)]
+                if rule.target and (called := _Visit(rule.target, names_port, clients)) not in visits:
+                    visits.append(called)
+                elif rule.verdict is Verdict.DROP:
+                    # A drop is an allowlist only if it is negated, as in `! -s LAN -j DROP`.
                     clients = [each for each in clients if each.negated and each.field is not Field.INCOMING]
-                if has_port and clients and not rule.target:
+                if names_port and clients and not rule.target:
                     yield clients
 
 
-def _match(rule: ForeignRule, packet: Packet, sources: _Sources, has_port: bool) -> tuple[int, bool]:
+def _match(rule: ForeignRule, packet: Packet, sources: _Sources, names_port: bool) -> tuple[int, bool]:
     """Return the sources that a rule may match, and whether it certainly matches them.
 
-    ``has_port``: the rule, or a jump to it, names the port. Conditions that cannot be evaluated are treated
+    ``names_port``: the rule, or a jump to it, names the port. Conditions that cannot be evaluated are treated
     as follows:
 
     - A named set of sources or an ipset counts as empty, so that an unknown allowlist admits no client. A
       lookup of the destination in a named set counts as true, and the caller ignores what the rule accepts.
     - An unselective condition, such as a rate limit, makes the match uncertain.
-    - Any other condition counts as false. The exception is a return without ``has_port``, whose match is
+    - Any other condition counts as false. The exception is a return without ``names_port``, whose match is
       uncertain: its condition usually means "for this host", as in the chain ufw-not-local.
     """
     matched, is_certain = sources.all, True
@@ -284,7 +299,7 @@ def _match(rule: ForeignRule, packet: Packet, sources: _Sources, has_port: bool)
         elif (matches := condition.matches(packet)) is False:
             return 0, True
         elif matches is None:
-            if condition.field not in _UNSELECTIVE and (has_port or rule.verdict is not Verdict.RETURN):
+            if condition.field not in _UNSELECTIVE and (names_port or rule.verdict is not Verdict.RETURN):
                 return 0, True
             is_certain = False
     return matched, is_certain
@@ -292,20 +307,20 @@ def _match(rule: ForeignRule, packet: Packet, sources: _Sources, has_port: bool)
 
 def _restriction(chains: Sequence[_InputChain], ports: PortRange, version: int) -> Restriction | None:
     """The restriction of one segment of ports over one IP version; None if no chain restricts it."""
-    port: Packet = {
+    any_version: Packet = {
         Field.PROTOCOL: ports.protocol,
         Field.PORT: single(ports.first),
         Field.TRACKED_PORT: single(ports.first),
         Field.STATE: "new",
         Field.TCP_FLAGS: "syn",
     }
-    packet = {**port, Field.FAMILY: f"ipv{version}"}
+    packet = {**any_version, Field.FAMILY: f"ipv{version}"}
     # iptables has equally named tables for IPv4 and IPv6. An allowlist in one must not leave the other open,
     # so look for allowlists in the chains of both versions, and remember only the tables' names.
-    tables_with_allowlist = {chain.table.name for chain in chains if any(chain.allowlists(port))}
+    tables_with_allowlist = {chain.table.name for chain in chains if any(chain.allowlists(any_version))}
     chains = [chain for chain in chains if chain.table.family in FAMILIES_OF[packet[Field.FAMILY]]]
     rules = [rule for chain in chains for rule in chain.all_rules() if rule.matches(packet) is not False]
-    sources, everywhere = _Sources(rules, version), ALL_ADDRESSES[version]
+    sources = _Sources(rules, version)
     restricting: dict[_InputChain, None] = {}  # an ordered set, which ``entry_for`` fills
 
     def entry_for(interface: str, destinations: range) -> Admitted:
@@ -321,8 +336,24 @@ def _restriction(chains: Sequence[_InputChain], ports: PortRange, version: int) 
                 admitted &= accepted
         return Admitted(interface, destinations, sources.spans(admitted))
 
+    entries = _admitted_entries(rules, version, entry_for)
+    if not restricting:
+        return None
+    is_incomplete = any(chain.has_inexpressible_clients(packet) for chain in restricting)
+    names = tuple(chain.name for chain in restricting)
+    return Restriction(ports, version, entries, names, is_incomplete)
+
+
+def _admitted_entries(
+    rules: Sequence[ForeignRule], version: int, entry_for: Callable[[str, range], Admitted]
+) -> tuple[Admitted, ...]:
+    """The entries of ``Restriction.admitted``, the most specific first.
+
+    ``entry_for`` is called with each interface and each segment of destinations that the rules distinguish.
+    """
+    everywhere = ALL_ADDRESSES[version]
     destinations = _segments(everywhere, _spans(rules, Field.DESTINATION, version))
-    found: list[Admitted] = []  # the general entries first; the result has the reverse order
+    found: list[Admitted] = []  # the general entries first
     for interface in _interfaces(rules):
         # One entry for all destinations, from the largest segment, and one for each segment that differs.
         by_destination = [entry_for(interface, span) for span in destinations]
@@ -333,11 +364,7 @@ def _restriction(chains: Sequence[_InputChain], ports: PortRange, version: int) 
         wider = [entry for entry in found if fnmatchcase(interface, entry.interface)]
         if _without_interface(entries) != _without_interface(wider):
             found += entries
-    if not restricting:
-        return None
-    is_incomplete = any(chain.admits_unknown(packet) for chain in restricting)
-    names = tuple(chain.name for chain in restricting)
-    return Restriction(ports, version, tuple(reversed(found)), names, is_incomplete)
+    return tuple(reversed(found))
 
 
 def _without_interface(entries: Iterable[Admitted]) -> list[tuple[range, tuple[range, ...]]]:
@@ -360,7 +387,7 @@ def _names_port(rule: ForeignRule, packet: Packet) -> bool:
 
 
 def _looks_up_destination(rule: ForeignRule) -> bool:
-    """Whether a rule applies only to the host's addresses in a named set, which tulle cannot list."""
+    """Whether a rule applies only to the host's addresses in a named set."""
     return any(each.field is Field.DESTINATION and each.lookup is not None for each in rule.conditions)
 
 
@@ -375,13 +402,13 @@ def _is_ban(rule: ForeignRule) -> bool:
     return any(each.lookup is not None for each in sources) or not any(_named_ports(rule))
 
 
-def _selects_clients(condition: Condition, port: Packet) -> bool:
+def _selects_clients(condition: Condition, sample: Packet) -> bool:
     """Whether only some clients of a port meet a condition."""
     if condition.field in (Field.FAMILY, Field.DESTINATION, *_UNSELECTIVE):
         return False
     if condition.field is Field.INCOMING and condition.negated and condition.values == ("lo",):
         return False
-    return condition.matches(port) is None  # the result depends on more than the sample packet has
+    return condition.matches(sample) is None  # the result depends on more than the sample packet has
 
 
 def _spans(rules: Iterable[ForeignRule], field: Field, version: int) -> set[range]:

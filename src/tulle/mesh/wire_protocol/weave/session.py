@@ -21,8 +21,12 @@ _Step = Callable[[], None]
 class WeaveSession:
     """Implements ``tulle.mesh.wire_protocol.Session``.
 
-    ``private_key`` (32 random bytes for this connection) and ``waits`` (see ``MessageStream``) are used only
-    with a password. Only one end may wait. After a BadMessage, the connection must be closed.
+    ``features`` are the key-value pairs that this end sends as the first message of the stream. After a
+    BadMessage, the connection must be closed. Two arguments are used only with a password:
+
+    - ``private_key``: 32 random bytes for this connection.
+    - ``waits``: send the features only after decrypting the other end's, so that a host without the password
+      gets no message against which it could test guesses. Only one end may wait.
     """
 
     dialect = "weave"

@@ -8,7 +8,7 @@ That lookup delays the start, so it is made only if the starting container could
 of these cases:
 
 - A feature would refuse one of the containers that have no endpoints yet.
-- The inventory has not described a container yet.
+- The labels or the data of a container have not been read yet (``is_described``).
 - Docker has not listed its containers to this daemon yet.
 
 A container that cannot be identified is never refused. That is the case while Docker itself starts, because
@@ -59,8 +59,9 @@ class StartCheck:
         self._engine, self._inventory, self._describe = engine, inventory, describe
         self._refusal, self._is_connected = refusal, is_connected
         self._data_root = ""
-        self._unconnected = {container.id for container in inventory}
-        """The IDs of the containers that may be starting. ``check`` drops those that have endpoints."""
+        self._maybe_starting = {container.id for container in inventory}
+        """The IDs of the containers that may be starting. A container is added when it changes or loses an
+        endpoint. ``_starting_candidates`` removes it again once it is described and has an endpoint."""
         inventory.listeners.append(self._container_changed)
 
     def set_engine(self, info: Info) -> None:
@@ -68,25 +69,20 @@ class StartCheck:
 
     def _container_changed(self, before: ContainerInfo | None, after: ContainerInfo | None) -> None:
         if after is not None:
-            self._unconnected.add(after.id)
+            self._maybe_starting.add(after.id)
         elif before is not None:
-            self._unconnected.discard(before.id)
+            self._maybe_starting.discard(before.id)
 
     def endpoint_changed(self, change: Change) -> None:
+        """A container that has lost an endpoint may start again."""
         if change.before and not change.after and (container := self._inventory.of(change.before)):
-            self._unconnected.add(container.id)
+            self._maybe_starting.add(container.id)
 
     async def check(self, request: EndpointReference) -> None:
         """Raise UserError if the container that joins with this endpoint must not start."""
-        candidates = [
-            container
-            for container in filter(None, map(self._inventory.get, self._unconnected))
-            if container.runtime is Runtime.DOCKER
-            and not (container.is_described and self._inventory.endpoints_of(container))
-        ]
-        self._unconnected = {container.id for container in candidates}
-        is_listed = Runtime.DOCKER not in self._inventory.unlisted
-        all_may_start = is_listed and all(
+        candidates = self._starting_candidates()
+        has_listed_containers = Runtime.DOCKER not in self._inventory.unlisted
+        all_may_start = has_listed_containers and all(
             each.is_described and not self._refusal(each) for each in candidates
         )
         if all_may_start:
@@ -94,6 +90,17 @@ class StartCheck:
         container = await self.identify(request)
         if container is not None and (reason := self._refusal(container)):
             raise UserError(reason, 403)
+
+    def _starting_candidates(self) -> list[ContainerInfo]:
+        """The Docker containers that may be starting now. All others are removed from ``_maybe_starting``."""
+        candidates = [
+            container
+            for container in filter(None, map(self._inventory.get, self._maybe_starting))
+            if container.runtime is Runtime.DOCKER
+            and not (container.is_described and self._inventory.endpoints_of(container))
+        ]
+        self._maybe_starting = {container.id for container in candidates}
+        return candidates
 
     async def identify(self, request: EndpointReference) -> ContainerInfo | None:
         """The container that joins with this endpoint; None if Docker does not tell."""
@@ -105,9 +112,13 @@ class StartCheck:
             return None
 
     def _patience(self) -> float:
-        """Seconds to wait for Docker. Without its events, Docker may be booting, and would not respond at
-        all. That is likely only if a stopped container has a restart policy, because a booting Docker starts
-        no others."""
+        """Seconds to wait for Docker.
+
+        If its events arrive, Docker is up, and gets the long ``TIMEOUT``. Otherwise either this daemon is new
+        (``FIRST_TIMEOUT``), or Docker is booting and would not respond at all (the short ``BOOT_TIMEOUT``). A
+        booting Docker starts only containers with a restart policy, so a boot is likely only if such a
+        container is stopped.
+        """
         if self._is_connected():
             return TIMEOUT
         stopped = (each for each in self._inventory if not self._inventory.endpoints_of(each))
