@@ -9,6 +9,9 @@ address is on the underlay, or inside WireGuard (``is_inside``), where frames ar
 
 A *sender* is an address from which the firewall accepts tunnelled frames. ``use_tables`` derives the senders
 from the forwarding tables, and ``_write_senders`` writes them to the kernel in the background.
+
+Three kinds of tables occur here. ``Tables``, ``use_tables`` and ``hold_tables`` are about the forwarding
+tables. ``Kernel.tables`` has tulle's nftables tables. ``FullTables`` watches kernel tables that can overflow.
 """
 
 import asyncio
@@ -140,7 +143,7 @@ class Kernel:
         self._mark_conflicts = MarkConflicts(self.describe)  # other software that uses our packet marks
         self.reconciler = Reconciler(
             [
-                self,
+                self,  # recreates missing devices: see ``differences``
                 KernelObjects(self.describe),
                 firewall,
                 self.published,
@@ -208,7 +211,7 @@ class Kernel:
                 relay.RelayRules, kernel.tables, plan.port, sleeve.socket.set_gro
             )
             kernel.reconciler.add(kernel.relay_rules)
-        await kernel.reconciler.adapt()
+        await kernel.reconciler.adapt()  # applies the current settings to what a previous daemon left
         kernel.reconciler.start()
         return kernel
 
@@ -292,10 +295,11 @@ class Kernel:
         if self._held_tables is not None:
             self._held_tables = tables
             return
-        hops = [hop for hops in (tables.direct, tables.routes) for hop in hops.values()]
+        hops = [*tables.direct.values(), *tables.routes.values()]  # to neighbours, and towards all hosts
         self._uses_sleeve = any(hop.transport is TransportKind.SLEEVE for hop in hops)
         self._allow_senders(frozenset(hop.remote_ip for hop in hops if hop.transport is TransportKind.VXLAN))
-        change = self.path.apply(tables)  # after the senders, because an error retries only this step
+        # This comes after the senders: if it raises an error, ``path.refresh`` retries only this step.
+        change = self.path.apply(tables)
         # Forget the MAC addresses behind lost hosts, but not in an encrypted cluster: frames to an unknown
         # MAC address are flooded, so all hosts could read them.
         if change.drop_routes and not self.sleeve.is_encrypted:
@@ -384,7 +388,10 @@ class Kernel:
         self.path.close()
 
     async def _write_senders(self) -> None:
-        """Give the firewall and WireGuard the accepted senders, except tunnel addresses of non-members."""
+        """Give the firewall the accepted senders, except the WireGuard addresses of non-members.
+
+        WireGuard then loses the peers that are neither senders, nor VPN clients, nor in ``use_wireguard``.
+        """
         peers = {
             address
             for address in self._requested_senders or ()
@@ -405,10 +412,11 @@ class Kernel:
         is_joining = self._held_tables is not None
         if knows_senders or is_joining:
             self._expire_senders()
-        refused = self.path.counters()[Counter.DROP_CONNECTIONS_FULL]
+        refused = self.path.counters()[Counter.DROP_CONNECTIONS_FULL]  # eBPF's connection table had no room
         self.full_tables.check(asyncio.get_running_loop().time(), refused)
         await self.veths.set_gso_size(SLEEVE_GSO_SIZE if self._uses_sleeve else MAX_GSO_SIZE)
-        self.path.refresh()  # last, because the kernel may reject it
+        # This retries a failed write of the forwarding tables. It is last, because the kernel may reject it.
+        self.path.refresh()
 
     async def _report_missing_device(self, wireguard: Wireguard) -> None:
         """Tell the ``wireguard_listeners`` if the device has disappeared or returned."""
@@ -504,7 +512,8 @@ async def _open_wireguard(plan: Plan) -> tuple[Wireguard | None, WireguardUse]:
 async def _open_kernel_path(plan: Plan, wireguard: Wireguard | None) -> KernelPath:
     bridge = plan.bridge.name
     with _as_user_error(plan.tunnel_port):
-        keep = partial(plan.allowed_tables, mark=await mark_of_device(bridge))
+        previous_mark = await mark_of_device(bridge)
+        keep = partial(plan.allowed_tables, mark=previous_mark)  # filters the previous daemon's tables
         path = await KernelPath.ensure(
             bridge,
             plan.tunnel_port,

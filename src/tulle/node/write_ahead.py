@@ -95,6 +95,8 @@ class WriteAhead:
     def save(self, now: Instant) -> list[Done | Failed | Log]:
         """Save what is new. Returns log lines, and the allocator's responses that may be released now."""
         self._now = now.mono
+        # Collect nothing during a write. Then a successful write has all records that the responses in
+        # ``_answers`` depend on, and ``_all_saved`` may release them all.
         if not self._is_writing:
             self._collect()
             staged = self._settings.staged_records()
@@ -106,6 +108,7 @@ class WriteAhead:
         return events
 
     def _collect(self) -> None:
+        """Take the events of IPAM and the nameserver. Only errors and log lines do not wait for the disk."""
         for part in (self._ipam, self._names):
             for event in part.collect() if part is not None else ():
                 match event:
@@ -125,7 +128,7 @@ class WriteAhead:
 
     def _write_ended(self, batch: dict[tuple[str, str], Save], error: StorageError | None) -> None:
         self._is_writing = False
-        self._settings.written(error)
+        self._settings.written(error)  # applies this write's staged settings; an error drops all staged ones
         if error is not None:
             self._write_failed(error)
             return

@@ -2,9 +2,9 @@
 
 Nothing is really encrypted: a relayed packet carries its end-to-end secret, and the destination compares it.
 
-Each end of a path has its own number for it, the *index*. A datagram carries the receiver's index. An
-end-to-end secret comes from a ``Pairing``: one key of each host. During a key renewal, several pairings are
-valid.
+The node's commands identify a path by its ``PathId``. On the wire, each end has another number for it, the
+*index*, and a datagram carries the receiver's index. An end-to-end secret comes from a ``Pairing``: one key
+of each host. During a key renewal, several pairings are valid.
 """
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -37,8 +37,8 @@ MIN_DATAGRAM_SIZE = 100  # bytes
 @dataclass(slots=True)
 class _Path:
     id: PathId
-    format: NativePath
-    sent: int = 0
+    format: NativePath  # the peer at the other end, and the indexes of both directions
+    sent: int = 0  # also the sequence number of the last datagram
     small: int = 0  # the control frames among ``sent``
     received: int = 0
     expected: int = 0  # the highest sequence number that has arrived
@@ -74,23 +74,23 @@ class SimulatedSleeve:
         if not isinstance(command, SendMessage):
             self.generation += 1
         match command:
-            case OpenPath(number, NativePath() as format):
-                self._paths[number] = self._by_index[format.receive_index] = _Path(number, format)
-            case ClosePath(number):
-                path = self._paths.pop(number)
+            case OpenPath(path_id, NativePath() as format):
+                self._paths[path_id] = self._by_index[format.receive_index] = _Path(path_id, format)
+            case ClosePath(path_id):
+                path = self._paths.pop(path_id)
                 self._by_index.pop(path.format.receive_index, None)
-                self._targets.pop(number, None)
-            case UsePath(number, short_id):
-                self._targets.pop(number, None)
-                if short_id is not None:
-                    self._targets[number] = command
+                self._targets.pop(path_id, None)
+            case UsePath(path_id, short_id):
+                self._targets.pop(path_id, None)  # so that it becomes the last entry
+                if short_id is not None:  # None: send no more frames on this path
+                    self._targets[path_id] = command
             case SendMessage():
                 self._send(command)
             case SetPeerNames(names):
                 self._names = names
             case EncryptEndToEnd():
                 self._end_to_end = command
-                self._secrets = {
+                self._secrets = {  # keep only the secrets of keys that are still in use
                     (peer, pairing): secret
                     for (peer, pairing), secret in self._secrets.items()
                     if pairing.generation in command.generations
@@ -110,7 +110,9 @@ class SimulatedSleeve:
         for path in self._paths.values():
             if path.reported != (path.sent, path.received):
                 path.reported = (path.sent, path.received)
-                counts[path.id] = PathCounters(path.sent, path.received, path.expected, 0, small=path.small)
+                counts[path.id] = PathCounters(
+                    path.sent, path.received, path.expected, dropped=0, small=path.small
+                )
         return counts
 
     # -- frames
@@ -162,20 +164,21 @@ class SimulatedSleeve:
         return relayed
 
     def _target(self, neighbour: ShortId) -> UsePath | None:
+        """The path and UDP address for frames to a neighbour. Of several, the last one set is used."""
         return next(
             (target for target in reversed(self._targets.values()) if target.short_id == neighbour), None
         )
 
     def destination_of(self, to: ShortId) -> tuple[str, int] | None:
-        """The host that a frame for this neighbour reaches, and the index of its path there.
-
-        Of several paths to a neighbour, the last one set is used.
-        """
+        """The host that a frame for this neighbour reaches, and the index of its path there."""
         target = self._target(to)
         if target is None or (source := self._source(target.endpoint)) is None:
             return None
-        landing = self._internet.trace(source, target.endpoint)
-        return None if landing is None else (landing[0], self._paths[target.path].format.send_index)
+        arrival = self._internet.trace(source, target.endpoint)  # a dry run
+        if arrival is None:
+            return None
+        receiver_ip, _seen_source = arrival
+        return receiver_ip, self._paths[target.path].format.send_index
 
     def sender(self, index: int) -> ShortId | None:
         """The sender of a frame, by the index of its path."""
@@ -192,10 +195,12 @@ class SimulatedSleeve:
         )
         source = self._source(command.endpoint)
         if source is not None:
+            # ``overhead`` only counts the packets and bytes on the wire.
             size = max(SLEEVE_HEADERS + len(command.message), UDP_HEADERS + command.size)
             if size <= ETHERNET_HEADER + ETHERNET_MTU:  # the kernel refuses larger probes of the path MTU
                 self._internet.overhead.add(source.ip, 1, size)
             self._internet.send(source, command.endpoint, datagram)
 
     def _source(self, target: UdpAddress) -> UdpAddress | None:
+        """Our socket with the IP version of ``target``; None if there is none."""
         return next((own for own in self.here if is_ipv6(own.ip) == is_ipv6(target.ip)), None)

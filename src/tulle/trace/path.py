@@ -1,5 +1,9 @@
 """The path that ``tulle trace`` examines, from one container or host to another, with all that was found out
 about it.
+
+Two facts describe the traced port. ``Replies.port`` is what a probe got, such as "open" (a reply), "closed"
+(refused) or "silent" (nothing). ``TracedPath.port_use`` is what the destination's host sees: there, "open"
+means that a process listens. ``facts`` lists all values.
 """
 
 from collections.abc import Mapping, Sequence
@@ -79,7 +83,8 @@ class End:
         """The step that reports that this end's allow rules reject the other end; None if they allow it."""
         if self.interface is None or not self.interface.needs_rule:
             return None
-        rules, missing = self.interface.rules, self.interface.needs_rule  # as text, such as "web:5432"
+        rules = self.interface.rules
+        missing = self.interface.needs_rule  # the rule that would admit the other end, such as "web:5432"
         text = (
             "accepts nobody" if rules == NOBODY else f"accepts only {rules or 'what its lost rules allowed'}"
         )
@@ -145,7 +150,7 @@ class TracedPath:
 
     @property
     def is_split(self) -> bool:
-        """Whether the ends are kept apart because they are on two networks that have the same name."""
+        """Whether no reply came, and the ends are on two different networks that have the same name."""
         start, end = self.start.location.network_id, self.end.location.network_id
         return self.on_one_network and bool(start and end) and start != end and not self.answered
 
@@ -153,7 +158,8 @@ class TracedPath:
     def joining(self) -> tuple[End, str]:
         """For ends on different networks: which end the user should connect, and to which network.
 
-        That is never a host, because a host cannot be connected to a network.
+        That is never a host, because a host cannot be connected to a network. Between two containers, it is
+        the source, unless the destination is on the shared network, whose name is "".
         """
         start, end = self.start, self.end
         if end.location.is_host or (end.location.network and not start.location.is_host):
@@ -186,7 +192,7 @@ class TracedPath:
         """Whether the probes show a success or the cause of a failure, so that no capture is needed."""
         answer = self.replies.port if self.replies is not None and self.port is not None else ""
         is_dropped = answer == "silent" and not self.udp  # TCP always replies, unless a firewall drops it
-        is_blocked = is_dropped or (answer == "closed" and self.port_use == "open")  # rejected, but listening
+        is_blocked = is_dropped or (answer == "closed" and self.port_use == "open")  # refused, but listening
         return (self.answered and not is_blocked) or self.end.refusal is not None or self.is_denied
 
     @property
@@ -198,7 +204,9 @@ class TracedPath:
 
     @property
     def is_resolved(self) -> bool:
-        """Whether DNS works as expected for the name that the user gave; True if no name was looked up.
+        """Whether DNS works as expected for the name that the user gave.
+
+        It is also true if no name was looked up, or if DNS is turned off, so that no ``server`` was asked.
 
         The name must resolve to the destination. If the destination is not ready or is drained, it may
         resolve to other containers instead.
@@ -217,8 +225,10 @@ class TracedPath:
     @property
     def port_is_open(self) -> bool:
         """Whether the port has replied. A UDP port is open even without a reply, if a process listens."""
-        state = "" if self.replies is None or self.returned else self.replies.port
-        return state == "open" or (self.udp and state == "silent" and self.port_use == "open")
+        if self.replies is None or self.returned:  # no packet was sent to the destination
+            return False
+        answer = self.replies.port
+        return answer == "open" or (self.udp and answer == "silent" and self.port_use == "open")
 
     @property
     def is_reached(self) -> bool:

@@ -76,7 +76,7 @@ class RecordedContainers:
                 address=address,
                 network=endpoint.network,
                 names=endpoint.complete_names,
-                engine="podman" if record.runtime == "podman" else "",
+                engine="podman" if record.runtime == "podman" else "",  # Docker is recognized by the ID
                 project=record.project,
             )
             for endpoint in record.endpoints
@@ -87,7 +87,8 @@ class RecordedContainers:
     def _not_running(self, text: str, records: Sequence[ContainerRecord], start: Location | None) -> Trace:
         """The result that lists these stopped containers, each with the command that starts it."""
         steps = []
-        for record in sorted(records, key=lambda record: record.is_second_copy)[:MAX_STOPPED]:
+        second_copies_last = sorted(records, key=lambda record: record.is_second_copy)
+        for record in second_copies_last[:MAX_STOPPED]:
             name, host = record.display_name, self._host_name(record.host)
             which = "does not run" if name == text else f"{name} does not run"
             command = f"podman start {name}" if record.runtime == "podman" else f"docker start {name}"

@@ -147,7 +147,8 @@ def _ask_since(session: Session, host: str) -> str | None:
     Returns None if the user accepts the default, or if there are no such hosts.
     """
     preview = session.client.post("revoke", body={"host": host, "preview": True})
-    staying, excluded = preview.get("guests", []), preview.get("excluded", [])
+    staying = preview.get("guests", [])
+    excluded = preview.get("excluded", [])  # the others, which joined since the default TIME
     if not staying and not excluded:
         return None
     note(f"admitted only by {host}: {', '.join([*excluded, *staying])} (`status members` says when)")
@@ -185,14 +186,15 @@ def _password(path: str | None) -> str | None:
 
 
 def _print_result(response: dict[str, Any], as_json: bool, *, revoked: str = "") -> None:
-    """Print a ``PasswordChange``. ``revoked``: the host that the command has revoked; "" for ``rotate``."""
+    """Print a ``PasswordChange``. ``revoked``: the argument HOST of ``revoke``; "" for ``rotate``."""
     from tulle.mesh.peer_addresses import parse_ip_address
 
     if as_json:
         say_result(True, response)
         return
     file = response["password_file"]
-    if not file:  # the password has not changed
+    # 1. The revoked host.
+    if not file:  # the password has not changed, which happens only if that host is ephemeral
         inform(f"The ephemeral host {revoked} is expelled. It never had the password.")
         for token in response.get("tokens", ()):
             inform(
@@ -203,6 +205,7 @@ def _print_result(response: dict[str, Any], as_json: bool, *, revoked: str = "")
         inform(f"{revoked} is revoked. `status` shows how to free its addresses.")
     elif revoked:
         inform(f"{revoked} is revoked. `host rm --force {revoked}` frees its addresses.")
+    # 2. The new password, and the hosts that do not have it yet.
     if response.get("overtaken"):
         inform(f"Another host changed the password at the same time; that one is in {file}.")
     elif file:
@@ -211,6 +214,7 @@ def _print_result(response: dict[str, Any], as_json: bool, *, revoked: str = "")
         inform(f"These hosts receive it when they can be reached: {', '.join(response['outdated'])}")
         if revoked:
             inform("Until then, the revoked host can still exchange traffic with their containers.")
+    # 3. The other hosts.
     _print_effects_on_members(response, revoked)
     _print_disconnected(response["disconnected"], revoked)
 

@@ -64,7 +64,8 @@ async def remove_lost_hosts(node: Node, addresses: Addresses, seconds: float, fo
                 host.addresses = (await addresses.takeover(host.name, force=True)).addresses
         return host
 
-    hosts = await asyncio.gather(*(examine(*lost) for lost in sorted(_unreachable_for(node).items())))
+    lost = sorted(_unreachable_for(node).items())
+    hosts = await asyncio.gather(*(examine(peer, unreachable) for peer, unreachable in lost))
     if force:
         await addresses.saved()
     return LostHosts(
@@ -80,6 +81,7 @@ async def _may_be_running(node: Node, peer: PeerName) -> str:
     This probes the host itself, because the mesh may not be dialling it.
     """
     hosts = node.hosts
+    # Its machine has responded to the mesh's last dial, or its kernel still forwards frames.
     if node.mesh.connector.table.host_responds(peer) or peer in node.without_daemon(now().mono):
         return "its machine still responds"
     address = hosts[peer].address
@@ -94,10 +96,13 @@ async def _may_be_running(node: Node, peer: PeerName) -> str:
 
 
 def _unreachable_for(node: Node) -> dict[PeerName, float]:
-    """For each unreachable member or owner of addresses, the minimum seconds since it was reached."""
-    members = node.members.view.keys if node.members is not None else {}
+    """For each unreachable member or owner of addresses, the seconds for which it has been unreachable.
+
+    That is a lower bound: a host may have been unreachable before this daemon noticed it.
+    """
+    members = node.members.view.keys if node.members is not None else {}  # their host keys, by peer ID
     since = {peer: at for peer, at in node.datapath.missed_time.last_reached().items() if peer in members}
     if node.ipam is not None:
-        since |= node.ipam.peers.absences.unreachable_owners
+        since |= node.ipam.peers.absences.unreachable_owners  # when each was first seen as unreachable
     mono = now().mono
     return {peer: mono - at for peer, at in since.items()}

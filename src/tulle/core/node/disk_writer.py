@@ -16,6 +16,7 @@ from tulle.problems import Code, Problem
 log = logging.getLogger(__name__)
 
 CHECK_INTERVAL = 5.0
+"""Seconds between two runs of ``DiskWriter._check_files``."""
 SLOW_WRITE = 0.5
 """A write is slow if it takes at least this many seconds."""
 SLOW_WRITES = 3
@@ -25,7 +26,11 @@ SLOW_FOR = 60.0
 
 
 class DiskWriter:
-    """Writes batches of records in the order of the calls. The ``listeners`` are called after each batch."""
+    """Writes batches of records in the order of the calls.
+
+    ``write`` reports its result to a callback, as the node needs, and then calls the ``listeners``.
+    Coroutines can await ``commit`` instead, which notifies neither the ``listeners`` nor ``next``.
+    """
 
     def __init__(self, store: Store) -> None:
         self.store = store
@@ -77,8 +82,9 @@ class DiskWriter:
     async def _check_files(self) -> None:
         """Find out whether the state file was deleted or made read-only, or the disk is full."""
         try:
-            for repaired in await self._thread.run(self.store.check_files):
-                log.error("%s", repaired)
+            repairs = await self._thread.run(self.store.check_files)  # restores deleted or replaced files
+            for message in repairs:
+                log.error("%s", message)
             await self._thread.run(self.store.check_free_space)
         except StorageError as error:
             if str(error) != self.problem:

@@ -97,7 +97,8 @@ class NodeRunner:
         if disk is not None:
             disk.listeners.append(self.pump)
         self.links = Links(self)  # the mesh's TCP sockets; they call the ``link_*`` methods
-        self.tickets = Tickets(self._cancel_request, self.pump)  # requests that wait for the node's response
+        self.tickets = Tickets(withdraw=self._cancel_request, asked=self.pump)
+        """The requests that wait for the node's response, each under a number: its ticket."""
         self._subscribers: dict[type, list[Callable[[Any], object]]] = {}
         self._timer: asyncio.TimerHandle | None = None  # calls ``_tick`` at the node's next deadline
         self._timer_set_at = 0.0  # to tell how long ``_tick`` has waited for a CPU
@@ -179,7 +180,7 @@ class NodeRunner:
             log_error(f"{type(event).__name__} was not executed", error)
 
     def save_soon(self, changes: Iterable[Change]) -> None:
-        """Save these records soon; ``saved`` waits for that. Raises StorageError after a failed write."""
+        """Save these records soon; ``saved`` waits for that. Raises StorageError if the last write failed."""
         self.node.raise_unsaved()
         for change in changes:
             self.node.keep(Save(change.kind, change.key, change.value))
@@ -191,7 +192,8 @@ class NodeRunner:
         A change of the cluster settings is staged until it is on disk. It has taken effect if this returns,
         and is dropped if it raises.
         """
-        staged = self.node.settings.staged[-1] if self.node.settings.staged else None  # the latest changes
+        # Take the latest staged change now, to check its own outcome after the writes.
+        staged = self.node.settings.staged[-1] if self.node.settings.staged else None
         self.pump()  # starts a write, unless one is in progress
         await self._finish_current_write()
         await self._finish_current_write()  # the next write has the records that were queued meanwhile
@@ -219,6 +221,7 @@ class NodeRunner:
         gives_up_addresses = self.node.ipam is not None and self.node.ipam.leaving
         if self._kernel.remove_on_close or gives_up_addresses:
             await self._leave()
+        # Other hosts' DNS names, the container records and the address book are normally saved with a delay.
         if self.node.names is not None:
             self.node.names.save_others(now())
         self.node.containers.save_now()
@@ -235,9 +238,9 @@ class NodeRunner:
 
     async def _leave(self) -> None:
         """Tell the other hosts that this host leaves the cluster. They confirm it by closing connections."""
-        self.node.leave(now())
+        self.node.leave(now())  # announces it
         self.pump()
-        self.node.mesh.leave(now())
+        self.node.mesh.leave(now())  # closes all connections
         self.pump()
         await self.links.closed()
 
@@ -299,10 +302,11 @@ class NodeRunner:
         if self._scheduled_pump is not None:
             self._execute_all()
         data = self.node.mesh.pull(link, now())
-        self._called |= self.node.mesh.has_events
+        self._called |= self.node.mesh.has_events  # so that the next ``_collect`` does not skip the mesh
         return data
 
     def _cancel_request(self, ticket: int) -> None:
+        """Withdraw a request. It may be an RPC or a request to IPAM, so both parts are told."""
         self.node.rpc.cancel(ticket)
         if self.node.ipam is not None:
             self.node.ipam.cancel(ticket)
@@ -363,7 +367,8 @@ class NodeRunner:
         if self._kernel.sleeve.end_to_end.needs_new_key():
             self.node.renew_relay_key(now())
         for link in self.links.unacknowledged(now().mono):
-            self._called |= self.node.mesh.unacknowledged(link, now())
+            has_started_check = self.node.mesh.unacknowledged(link, now())
+            self._called |= has_started_check
 
     async def _resolve(self, host: str) -> None:
         loop = asyncio.get_running_loop()

@@ -49,6 +49,7 @@ def allowlists(host: RunningHost) -> Iterator[Finding]:
         return
     config = FirewallConfig(host.bridge, host.report.router.port, has_pods=host.report.kubernetes)
     lists = Allowlists(host.firewalls, config, host.networks)
+    # Both are the names of the chains that have such an allowlist, and are empty if there is none.
     if lists.mesh_port:
         yield from _unlisted_senders(host, lists)
     if lists.egress:
@@ -64,21 +65,23 @@ def _unlisted_senders(host: RunningHost, lists: Allowlists) -> Iterator[Finding]
 
     ``admission`` returns the command that adds an address to the list; "" if the list has it already.
     """
-    router = host.report.router
+    router = host.report.router  # this host. In the report, ``name`` is a peer ID, ``nick_name`` a host name
     refusal = f"{lists.mesh_port} allows port {router.port} only for some sources"
     for other in host.report.hosts:
         if other.name == router.name or other.role == "expelled" or other.state == "left":
             continue
         links = (parse_address(link.address) for link in router.connections if link.peer == other.name)
-        addresses = sorted({other.address, *(link[0] for link in links if link)} - {""})
+        link_ips = (ip for ip, _port in filter(None, links))
+        addresses = sorted({other.address, *link_ips} - {""})
         name = other.nick_name or other.name
         for address in addresses:
-            if command := lists.admission(address.partition("%")[0]):
+            if command := lists.admission(address.partition("%")[0]):  # without an IPv6 zone
                 loss = f"the host {name} could not connect from {address}, because {refusal}"
                 yield Finding(loss, f"run `{command}`")
         if not addresses:
             loss = f"the host {name}, whose address is unknown, may be refused, because {refusal}"
             yield Finding(loss, f"run `{lists.admission('ADDRESS')}`; {_TRY_FIRST}")
+    # The VPN clients that may connect to this host.
     clients = [row["name"] for row in host.get("clients")["clients"] if router.nick_name in row["gateways"]]
     if clients and (command := lists.admission("ADDRESS")):
         loss = f"the VPN clients {some_of(clients)} may be refused, because {refusal}"

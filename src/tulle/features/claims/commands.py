@@ -2,6 +2,15 @@
 
 The commands only read and write this host's copy of the gossiped claims, so they work while other hosts are
 off.
+
+``owners`` is one project's ``DataOwners``. It has all ``claims``, and these selections:
+
+- ``standing``: the claims on data that are in effect, the best one first. A claim that has lost against
+  another host's claim is beaten, and may take effect again if the better claim ends.
+- ``lost``: the claims on data of hosts that have left the cluster.
+- ``names()``: the claims on the project's name.
+
+An *ending* is a claim of the kind ENDED, which cancels another claim.
 """
 
 from collections.abc import Iterable, Sequence
@@ -83,7 +92,8 @@ class ProjectCommands:
             }
             is_spread = is_elsewhere(self._me, owners.claims, self._channel.of_project(project))
             reports += map(self._report, owners.names())
-            for claim in map(on_data.__getitem__, sorted(on_data)):
+            for service_and_host in sorted(on_data):
+                claim = on_data[service_and_host]
                 reports.append(
                     structs.replace(self._report(claim), needed=is_spread and claim.host == self._me)
                 )
@@ -104,8 +114,10 @@ class ProjectCommands:
         """Move these services here, give these published ports to the project, and accept the project's name
         on this host. With ``is_preview``, only return what would happen."""
         self._require_permanent()
+        # What this host has of the project: its containers, volumes and directories.
         seen = await self._observer.look(project, self._ledger.of(project).claims)
-        owners, claims = self._ledger.of(project), list[Claim]()
+        owners = self._ledger.of(project)
+        claims: list[Claim] = []  # what this host will write
         # 1. The services. ``rivals`` are the other hosts' claims that stand now, but not afterwards.
         for service in services:
             moved = takeover(owners, self._me, project, service, self._observer.containers(project))
@@ -122,6 +134,7 @@ class ProjectCommands:
         # 2. The project's name, if any host claims it.
         if names := owners.names():
             own = next((claim for claim in names if claim.host == self._me), None)
+            # ``renewed`` raises the generation, so that no earlier ending cancels the new claim.
             new = owners.endings.renewed(Claim(host=self._me, kind=ClaimKind.PROJECT, project=project))
             claims.append(structs.replace(own or new, is_confirmed=True))
         elif not services and not ports:
@@ -131,9 +144,9 @@ class ProjectCommands:
         for port in ports:
             claims.append(port_owners.takeover(port, project))
             rivals += [rival for rival in port_owners.claims_on(port) if rival.project != project]
-        is_new = len(self._replaced(claims)) < len(claims)
+        adds_claim = len(self._replaced(claims)) < len(claims)  # not all of them overwrite a present claim
         result = Takeover(
-            changed=bool(rivals) or is_new,
+            changed=bool(rivals) or adds_claim,
             previous=list(map(self._report, rivals)),
             readers=sorted(readers),
             empty=sorted(empty),
@@ -172,14 +185,15 @@ class ProjectCommands:
     async def release(self, project: str, services: Sequence[str], ports: Sequence[Port] = ()) -> Release:
         """End the claims on these services and ports. If neither is given, end the claims on the name."""
         self._require_permanent()
-        owners, released, endings = self._ledger.of(project), list[Claim](), list[Claim]()
-        # ``released`` are claims in effect, which are checked and reported. ``endings`` end beaten claims.
+        owners = self._ledger.of(project)
+        released: list[Claim] = []  # the claims in effect, which are checked and reported
+        endings: list[Claim] = []  # for the beaten claims, which would otherwise win in their place
         for service in services:
             if not (claims := released_by(owners, service)):
                 raise UserError(
                     f"no host has a claim on {service[:80]} of {project[:80]}; see `tulle project ls`", 404
                 )
-            released += filter(owners.standing.__contains__, claims)
+            released += [claim for claim in claims if claim in owners.standing]
             endings += [ending(claim) for claim in claims if claim not in owners.standing]
         for port in ports:
             claims = [each for each in self._channel.port_owners.claims_on(port) if each.project == project]
@@ -222,11 +236,12 @@ class ProjectCommands:
         """The containers that use a claim, as far as is known."""
         records = self._channel.of_host(claim.host)
         running = [each for each in records if each.runs and not each.is_second_copy]
-        if claim.project == KAMAL:
+        if claim.project == KAMAL:  # each of Kamal's accessories is a service with its container's name
             return [each for each in running if each.name == claim.service]
         running = [each for each in running if each.project == claim.project]
         if claim.kind is ClaimKind.PORT:
             return [each for each in running if _publishes(each, claim)]
+        # A claim on the project's name has no service, so all containers of the project use it.
         return [each for each in running if claim.service in ("", each.service)]
 
     def _replaced(self, claims: Iterable[Claim]) -> list[Claim]:
@@ -236,16 +251,19 @@ class ProjectCommands:
         return list({claim for claim in known if claim.host == self._me and claim.key in keys})
 
     async def _write(self, claims: Sequence[Claim]) -> None:
-        """Store and gossip these claims, and wait for the next plan. After an error, restore the old ones."""
+        """Store and gossip these claims, and wait until ``OwnClaims`` has reconciled this host's claims.
+
+        After an error, restore the old claims.
+        """
         before = self._replaced(claims)
-        self._runner.node.raise_unsaved()
+        self._runner.node.raise_unsaved()  # if the last disk write has failed
         try:
             for claim in claims:
                 self._channel.claim(claim)
             await self._runner.saved()
         except UserError, StorageError:
             for claim in claims:
-                self._channel.release(claim)
+                self._channel.release(claim)  # removes it; this writes no ending
             for claim in before:
                 self._channel.claim(claim)
             self._runner.pump()

@@ -29,7 +29,7 @@ class EncryptionRecord:
     def __init__(self, runner: NodeRunner, members: MembersChannel, state_dir: str) -> None:
         self._runner, self._members, self._state_dir = runner, members, state_dir
         self._check = Check("the record of encryption", self._write)
-        self._used_passwords: set[bytes] = set()
+        self._used_passwords: set[bytes] = set()  # in this run, including the current password
         self.problem: Problem | None = None
 
     async def start(self) -> None:
@@ -41,6 +41,7 @@ class EncryptionRecord:
         self._runner.spawn(self._check.run())
 
     async def _write(self) -> float | None:
+        """Write the file outside the state directory. Returns the seconds until a retry; None when done."""
         # ``given`` is the password at launch; ``changed_password`` is None until a rotation replaces it.
         current = self._members.gatekeeper.changed_password
         self._used_passwords.update(filter(None, (self._members.gatekeeper.given, current)))

@@ -87,6 +87,7 @@ class ExitQuery(msgspec.Struct, frozen=True, kw_only=True):
     other: str
 
 
+# A subject has its name on the wire, the type of the request, and the type of the response.
 INTERFACE = Subject("trace-interface", InterfaceQuery, Interface)
 SEND = Subject("trace-send", SendRequest, Replies)
 NAMES = Subject("trace-names", NameQuery, DnsAnswer)
@@ -94,9 +95,16 @@ WATCH = Subject("trace-watch", WatchRequest, Sightings)
 REACH = Subject("trace-reach", ReachRequest, Replies)
 EXIT = Subject[ExitQuery, EgressChoice | None]("trace-exit", ExitQuery, cast(Any, EgressChoice | None))
 INGRESS = Subject("trace-entrance", tuple[str, str, int], IngressState)  # client, protocol and port
+"""The state of a published port on the responding host, for an external client."""
 EGRESS = Subject("trace-egress", NoneType, list[Dropped])
-HOP, HOST = Subject("trace-hop", str, Hop), Subject("trace-host", str, Hop)  # about the host with a peer ID
+"""Where the responding host's firewall has stopped containers' connections to external networks."""
+HOP = Subject("trace-hop", str, Hop)
+"""The next hop from the responding host to the host with this peer ID, or why there is none."""
+HOST = Subject("trace-host", str, Hop)
+"""Why the host with this peer ID does not respond to RPCs, although it has a link to the responding host."""
 DROPS = Subject("trace-drops", NoneType, list[str])
+"""The firewall chains of other software on the responding host that may be dropping packets now."""
+
 # Only Kubernetes nodes serve these.
 POLICY = Subject("trace-policy", PolicyQuery, PolicyVerdict)
 HOST_NETWORK = Subject("trace-host-network", str, str)  # from a pod with ``hostNetwork`` to its node

@@ -5,6 +5,9 @@ respond, it reads the gossiped records of containers.
 
 A ``Location`` is one address of a container on its host. ``denials`` are the responses of the hosts that have
 no such container, by peer ID. An *end* is the source or destination of a trace, as the user wrote it.
+
+In the status report, ``router`` describes this host, and ``router.peers`` are the hosts in its topology,
+including itself. Their ``name`` is a peer ID, and their ``nick_name`` a host name.
 """
 
 import asyncio
@@ -48,7 +51,8 @@ _DIAGNOSIS_TIMEOUT = 2.0
 def ip_version(*ends: str) -> Literal[4, 6]:
     """The IP version to trace: 6 if the user has written an end as a container's IPv6 address, else 4."""
     written = (parse_ip_address(split_port(text.partition("/")[0])[0]) for text in ends)
-    return 6 if any(address is not None and address in PREFIX for address in written) else 4
+    is_of_container = (address is not None and address in PREFIX for address in written)
+    return 6 if any(is_of_container) else 4
 
 
 def parse_end(text: str) -> tuple[str, int | None]:
@@ -57,15 +61,17 @@ def parse_end(text: str) -> tuple[str, int | None]:
     "db:5432" becomes ("db", 5432), and "10.32.0.5/12" becomes ("10.32.0.5", None). A container's IPv6 address
     becomes its IPv4 address.
     """
-    if netns_lookup.is_reference(text):
+    if netns_lookup.is_reference(text):  # a network namespace, such as "netns:web"
         return parse_container(text).id, None
-    before_slash = text.partition("/")[0]  # an address with its prefix length, or the namespace of a pod
-    host, port = split_port(before_slash if is_ip(before_slash) or ":" in before_slash else text)
+    # A slash begins the prefix length of an address, which is dropped. In a pod's NAMESPACE/NAME, it stays.
+    before_slash = text.partition("/")[0]
+    ends_at_slash = is_ip(before_slash) or ":" in before_slash  # ``is_ip`` also accepts mistyped addresses
+    host, port = split_port(before_slash if ends_at_slash else text)
     if port is not None and not port.isdecimal():
         return text, None  # such as weave:expose
     address = parse_ip_address(host)
     if address is None and is_ip(host) and ":" not in host:  # with colons, it may be a peer ID
-        address = parse_ip(host)
+        address = parse_ip(host)  # raises the error for a mistyped IPv4 address
     ipv4 = without_prefix(address) if isinstance(address, IPv6Address) else None
     return str(ipv4 or address or host), None if port is None else parse_port(port)
 
@@ -112,7 +118,8 @@ class Search:
         if owner is not None and owner.peer not in denials:
             return Found(locations=[owner])
         # 6. Nothing matches. Return the response that best explains why.
-        all_are_full = everybody == denials.keys() and all(found.full for found in denials.values())
+        all_have_responded = everybody == denials.keys()
+        all_are_full = all_have_responded and all(found.full for found in denials.values())  # no free address
         return msgspec.structs.replace(max(denials.values(), key=_most_specific), full=all_are_full)
 
     def _with_network(self, location: Location) -> Location:
@@ -245,7 +252,10 @@ class Search:
 
 
 def _most_specific(found: Found) -> tuple[bool, bool, bool]:
-    """A sort key for negative responses: the more a host knows about the reason, the higher it ranks."""
+    """A sort key for negative responses: the more a host knows about the reason, the higher it ranks.
+
+    ``problem`` says why a matching container is not connected, and ``waiting`` why address requests wait.
+    """
     return bool(found.problem and found.waiting), bool(found.problem), bool(found.waiting)
 
 
@@ -276,8 +286,9 @@ def _host(hosts: Hosts, report: Report, text: str) -> Location | None:
     try:
         host = hosts.find(text)
     except UserError as error:
-        if error.status != 404:
+        if error.status != 404:  # anything but "not found"
             raise
+        # Try the addresses at which the hosts see their neighbours.
         links = (link for peer in report.router.peers for link in peer.connections)
         at_address = {link.name for link in links if split_port(link.address)[0] == text}
         if len(at_address) != 1:  # several hosts may share an address behind NAT
@@ -292,7 +303,8 @@ def _from_ipam(report: Report, text: str) -> Location | None:
     if report.ipam is None or not isinstance(address, IPv4Address):
         return None
     for entry in report.ipam.entries:
-        if 0 <= int(address) - int(IPv4Address(entry.token)) < entry.size:
+        first = IPv4Address(entry.token)
+        if 0 <= int(address) - int(first) < entry.size:
             name = entry.nickname or entry.peer
             return Location(peer=entry.peer, host=name, name=text, container=text, address=text)
     return None
@@ -314,6 +326,7 @@ def _refused_hops(report: Report) -> list[Hop]:
     """Why other hosts are not in the cluster, such as another password."""
     here = report.router.nick_name
     advice = f"see `tulle status connections` on {here}"
+    # The addresses that this host dials in vain, and at which no peer is known.
     found = [
         Hop(at=here, to=connection.address, problem=connection.reason or connection.info, advice=advice)
         for connection in others(report)
@@ -322,6 +335,7 @@ def _refused_hops(report: Report) -> list[Hop]:
     connected = {
         split_port(connection.address)[0] for connection in report.router.connections if connection.peer
     }
+    # The hosts that this host has rejected, for their address range or at the handshake: "WHO: REASON".
     incompatible = report.ipam.incompatible if report.ipam is not None else []
     for line in (*incompatible, *report.router.refused):
         who, _, reason = line.partition(": ")

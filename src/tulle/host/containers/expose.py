@@ -25,7 +25,7 @@ from tulle.host.netlink.requests import KernelRefused, Rtnl
 from tulle.host.reconcile.objects import Address, KernelObject, Sysctl, restore
 
 _SUFFIXES = {(True, True): "", (False, True): ":nm", (True, False): ":nf", (False, False): ":nmf"}
-"""The suffix of an address's label, by ``masquerade`` and ``forward``."""
+"""The suffix of an address's label, by ``masquerade`` and ``forward``: ":nm" means no masquerading."""
 _MAX_LABEL_LENGTH = 15
 
 
@@ -142,6 +142,7 @@ def _exposed(bridge: Bridge) -> list[Exposed]:
     with Rtnl() as rtnl:
         responses = rtnl.dump(netlink.list_addresses(bridge.index))
     settings = {_label(bridge, *each): each for each in _SUFFIXES}  # (masquerade, forward), by label
+    # An address with any other label has both settings on.
     return sorted(
         Exposed(response.ipv4, *settings.get(response.label, (True, True)))
         for response in responses
@@ -150,10 +151,11 @@ def _exposed(bridge: Bridge) -> list[Exposed]:
 
 
 def _add(bridge: Bridge, exposed: Exposed, has_other_label: bool) -> None:
+    """Add an address. ``has_other_label``: it exists with other settings, so it is removed first."""
     if has_other_label:
         _remove(bridge, exposed.address)
     try:
-        restore([Forwarding(bridge.name), *_describe(bridge, exposed)])
+        restore([Forwarding(bridge.name), *_describe(bridge, exposed)])  # creates what is missing
     except KernelRefused as error:
         raise _refused(bridge, error) from error
 

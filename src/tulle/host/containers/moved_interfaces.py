@@ -10,6 +10,9 @@ Elsewhere, ``Veths.connect`` creates and configures the interface inside the con
 4. ``complete`` waits until Docker has set the interface up, and adds tulle's routes and IPv6.
 
 Docker does not wait for step 4. Several events start it, so it must be safe to repeat.
+
+The registry's ``put`` changes an endpoint in memory, and its ``describe`` also stores it in the veth's alias.
+Its ``rechecks`` retry a function in the background, for one veth.
 """
 
 import logging
@@ -76,6 +79,7 @@ class MovedInterfaces:
         """How often each veth had come up when its routes were last restored."""
 
     def changed(self, change: Change) -> None:
+        """Forget an endpoint that was removed."""
         if change.before is not None and change.after is None:
             self._up_counts.pop(change.before.veth, None)
 
@@ -92,7 +96,7 @@ class MovedInterfaces:
                 await self._registry.describe(replace(endpoint, container=container, ipv6=keeps_ipv6))
 
     async def prepare_start(self, veth_name: str) -> None:
-        """Call the handlers of ``starting``, after ``assign`` and before Docker starts the container.
+        """Notify the subscribers of ``starting``. Call this after ``assign``, while Docker still waits.
 
         Before version 28, Docker creates the namespace only after its last request to the driver
         (``withLibnetwork`` in moby 27's daemon/oci_linux.go), so the driver cannot delay the start until the
@@ -106,6 +110,7 @@ class MovedInterfaces:
 
     async def _watch_for_namespace(self, veth_name: str) -> None:
         async def is_over() -> bool:
+            """Try ``identify``. The watch is over once the endpoint has left the phase ASSIGNED."""
             endpoint = self._in_phase(Phase.ASSIGNED, veth_name)
             if endpoint is not None and os.access(endpoint.container.reference, os.F_OK):
                 await self.identify(veth_name)
@@ -132,7 +137,8 @@ class MovedInterfaces:
 
     def link_left_host(self, name: str) -> None:
         """A link was deleted or moved. If it is a container's end of a veth, Docker has moved it there."""
-        endpoint = self._endpoints.at(veth.veth_of_waiting(name))
+        host_side = veth.veth_of_waiting(name)  # "" unless ``name`` is a container's end from step 1
+        endpoint = self._endpoints.at(host_side)
         if endpoint is not None and Phase.of(endpoint) is not Phase.UNASSIGNED:
             for handler in self._registry.events.moved:
                 handler(endpoint)
@@ -169,7 +175,7 @@ class MovedInterfaces:
             await self.identify(veth_name)
             # ``_limit_arp`` sends announcements, so retries skip it while the link is down.
             is_first_attempt = bool(wait)
-            if is_first_attempt or await veth.index_inside(veth_name):
+            if is_first_attempt or await veth.index_inside(veth_name):  # 0 while down
                 await self._limit_arp(veth_name)
             if not await wait_until(lambda: self._complete_if_up(veth_name), wait, _SETUP_PAUSE):
                 return RETRY_DELAY
@@ -185,7 +191,7 @@ class MovedInterfaces:
         have learned a wrong MAC address already. Announcing the addresses again corrects that.
         """
         endpoint = self._endpoints.at(veth_name)
-        if endpoint is None or len(self._endpoints.beside(endpoint.container)) < 2:
+        if endpoint is None or len(self._endpoints.beside(endpoint.container)) < 2:  # including itself
             return
         await veth.limit_arp(endpoint.container)
         for sibling in self._endpoints.beside(endpoint.container):
@@ -207,6 +213,7 @@ class MovedInterfaces:
             return False  # ``veth.complete`` may have turned it on again, so repeat with the new config
         if self._endpoints.at(veth_name) == endpoint:  # or else ``completed`` would overwrite a newer value
             self._registry.put(completed)
+        # The runtime may apply the container's sysctls only after connecting it.
         self._registry.check_ipv6_later(veth_name)  # even if the endpoint has changed meanwhile
         return True
 
@@ -221,7 +228,7 @@ class MovedInterfaces:
 
     async def resume(self, endpoint: Endpoint) -> None:
         """``complete`` an interface, if its container started or set it down while no daemon ran."""
-        resolver = self._registry.config.resolver
+        resolver = self._registry.config.resolver  # the DNS server's address; ``is_completed`` looks for it
         if resolver is None or Phase.of(endpoint) is Phase.UNASSIGNED:
             return
         try:
@@ -239,8 +246,8 @@ class MovedInterfaces:
         await self.complete(endpoint.veth)
         if (resolver := self._registry.config.resolver) is not None:
             length = _PREFIX_WITH_EGRESS if endpoint.has_egress else _PREFIX_WITHOUT_EGRESS
-            to_host = IPv4Network((resolver, length), strict=False)
+            to_host = IPv4Network((resolver, length), strict=False)  # the subnet of the host's DNS server
             await self._requests.send(
                 endpoint, [lambda index: netlink.on_link_route(index, to_host, yielding=True)]
             )
-        self._registry.report_interference(endpoint)
+        self._registry.report_interference(endpoint)  # so that the subscribers make their own repairs

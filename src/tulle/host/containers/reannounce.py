@@ -35,7 +35,7 @@ class Announcement(NamedTuple):
     address: IPv4Address | IPv6Address
     mac: str
     port: int  # the index of its host-side veth, or 0 for the host's own address
-    since: float  # monotonic time of its last change
+    since: float  # monotonic time of its last change; 0 if unknown; infinite to have it always repeated
 
 
 class EndpointAnnouncements:
@@ -67,10 +67,11 @@ class EndpointAnnouncements:
         before, after = change.before, change.after
         if before is not None:
             self._forget_lost(before, after)
-        if after is not None and after.container.reference:
+        if after is not None and after.container.reference:  # without a reference, it is in no container
             self._announce_new(before, after)
 
     def _forget_lost(self, before: Endpoint, after: Endpoint | None) -> None:
+        """Cancel the ``Announcer``'s pending repetition of lost addresses: other containers may get them."""
         if after is None:
             self._addressed_at.pop(before.veth, None)
         if self._announcer is not None:
@@ -109,7 +110,7 @@ class Reannouncer:
         self.device = device
         """Where the announcements are sent: the bridge, or only its port towards the other hosts."""
         self._since = math.inf  # addresses that changed after this time are announced
-        self._rounds = 0  # repetitions that are left
+        self._rounds = 0  # repetitions that are left; ``hosts_are_back`` starts the series again
         self._task: asyncio.Task[None] | None = None
 
     def hosts_are_back(self, since: float) -> None:

@@ -7,6 +7,10 @@ is *foreign*, and later queries to it are not redirected. A container's ``Scope`
 
 The resolvers stay unknown in a namespace without a file system of its own, and if resolv.conf is a symbolic
 link. There, all recursive queries are redirected.
+
+A scope also configures the *passthrough*, by which queries for external names skip the daemon. ``PassTo``
+says to which servers they may go. An eBPF program, the ``SuffixFilter``, still redirects the names whose
+suffix shows that they may be a container's.
 """
 
 import asyncio
@@ -54,9 +58,7 @@ class RedirectScope:
         self._reading = asyncio.Lock()  # held while files are read, and ``_scopes`` is updated from them
 
     def use_filter(self, suffix_filter: SuffixFilter, may_pass_through: Callable[[Container], bool]) -> None:
-        """Turn on the passthrough, by which queries for external names skip the daemon, in the containers for
-        which ``may_pass_through`` is true.
-        """
+        """Turn on the passthrough in the containers for which ``may_pass_through`` is true."""
         self._suffix_filter, self._may_pass_through = suffix_filter, may_pass_through
 
     def put(self, endpoint: Endpoint) -> None:
@@ -108,7 +110,7 @@ class RedirectScope:
         scope = self._scopes.get(namespace)
         if scope is None:
             return False
-        may_be_resolver = not scope.excludes(server)
+        may_be_resolver = not scope.excludes(server)  # it is one, or the resolvers are unknown
         # A scope that ``is_full`` can list no more foreign servers, and treats all unknown servers as such.
         return may_be_resolver or server in scope.foreign or scope.is_full
 
@@ -174,6 +176,7 @@ class RedirectScope:
                 continue  # its files cannot be read now, and no query waits for a decision
             scope = self._new_scope(namespace, resolvers, queried[namespace])
             if scope != self._scopes.get(namespace):
+                # With the search domain corp.example, a query for db.corp.example may mean the container db.
                 if self._suffix_filter is not None:
                     self._suffix_filter.add(scope.search)
                 self._scopes[namespace] = scope
@@ -182,10 +185,13 @@ class RedirectScope:
 
     def _new_scope(self, namespace: str, found: Resolvers | None, queried: Collection[Server]) -> Scope:
         """``found`` is None if the files could not be read."""
-        resolvers, search = found or (None, frozenset[bytes]())
+        resolvers = None if found is None else found.servers
+        search = frozenset[bytes]() if found is None else found.search  # the search domains
         endpoints = self._endpoints[namespace].values()
         if resolvers is None and any(endpoint.engine.moves_interface for endpoint in endpoints):
-            resolvers = ALWAYS  # on a Docker network, the resolver is Docker's embedded server
+            # On a Docker network, the resolver is Docker's embedded server. ``ALWAYS`` includes it: those are
+            # the servers that count as listed in every container.
+            resolvers = ALWAYS
         former = self._scopes.get(namespace)
         known_foreign = former.foreign if former else ()
         scope = Scope.of(resolvers, [*known_foreign, *queried])
@@ -195,6 +201,7 @@ class RedirectScope:
         """The servers that may get this namespace's queries for external names without the daemon.
 
         ``PassTo.NONE`` and ``NEVER`` both mean no servers. ``NEVER`` holds even while no daemon runs.
+        ``ANSWERING`` means the servers that have replied, and were not unreachable since.
         """
         endpoints = list(self._endpoints[namespace].values())
         if resolvers is not None and self.needs_daemon(endpoints[0].container, resolvers):

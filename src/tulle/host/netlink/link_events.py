@@ -57,7 +57,7 @@ LinkEvent = LinkChanged | PortChanged | LinkRemoved | QdiscChanged | FilterChang
 class LinkWatcher:
     """Passes events to ``take`` in the running event loop, until it is closed. ``missed`` is called when
     events were lost: the caller must then read the complete state. ``is_watched`` selects links by their
-    index.
+    index. Its default selects all links, because no index is 0.
 
     By default, events are delayed by up to ``LATER`` seconds, and the veths of Docker's bridges are left out.
     With ``only_removals``, only ``LinkRemoved`` is reported, but immediately and for all watched links.
@@ -78,7 +78,8 @@ class LinkWatcher:
             self._notifications = Notifications(ROUTING, LINKS, notified, missed)
             self._notifications.accept_only(DELLINK)
         else:
-            self._notifications = Notifications(ROUTING, (LINKS, PROGRAMS), notified, missed, LATER)
+            groups = LINKS, PROGRAMS  # PROGRAMS is the group for qdiscs and tc filters
+            self._notifications = Notifications(ROUTING, groups, notified, missed, LATER)
             self._notifications.ignore_bridge_containers()
 
     def close(self) -> None:
@@ -89,7 +90,10 @@ class LinkWatcher:
 def link_events(data: bytes, is_watched: Callable[[int], object] = bool) -> Iterator[LinkEvent]:
     """The events in a netlink datagram."""
     for kind, body in messages(data):
-        if len(body) < _MIN_SIZE or not is_watched(index := int.from_bytes(body[4:8], "little")):
+        if len(body) < _MIN_SIZE:
+            continue
+        index = int.from_bytes(body[4:8], "little")
+        if not is_watched(index):
             continue
         # A bridge reports its ports with the same message types, but with the family AF_BRIDGE. Its DELLINK
         # is ignored: the port has only left the bridge, and still exists.
@@ -101,6 +105,7 @@ def link_events(data: bytes, is_watched: Callable[[int], object] = bool) -> Iter
                 yield PortChanged(port)
         elif kind == DELLINK and family == socket.AF_UNSPEC:
             yield LinkRemoved(index, Response(kind, body).get_attr("IFLA_IFNAME") or "")
+        # The removal of a root qdisc causes both of the following events.
         if kind in (NEWQDISC, _DELQDISC) and Response(kind, body)["parent"] == _ROOT:
             yield QdiscChanged(index, is_added=kind == NEWQDISC)
         if kind in (_NEWTFILTER, _DELTFILTER, _DELQDISC):

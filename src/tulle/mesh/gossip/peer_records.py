@@ -58,8 +58,8 @@ class PeerRecords[R: Record](ABC):
         """What this host's record should contain. Its version is ignored, because ``_announce`` assigns
         it."""
         self._records: dict[PeerName, R] = {}  # the gossiped records, including our own
-        self._known: Mapping[PeerName, PeerSummary] = {}
-        self._early = EarlyRecords()
+        self._known: Mapping[PeerName, PeerSummary] = {}  # the topology's peers, for subclasses
+        self._early = EarlyRecords()  # which of ``_records`` are early, and when they expire
         self._sent_at = -math.inf  # when our record was last broadcast
         self._due = math.inf  # when a postponed broadcast is due
         self._encoded_for: tuple[int, list[PeerName]] = (-1, [])  # generation and peers of ``_encoded``
@@ -135,7 +135,7 @@ class PeerRecords[R: Record](ABC):
             self._put(name, record)
             self._announce(now)  # overrides it with a higher version, if its contents are wrong
             return False
-        if old is None and not self._early.admit(name, now):
+        if old is None and not self._early.admit(name, now):  # there are too many early records
             return False
         self._put(name, record)
         return True

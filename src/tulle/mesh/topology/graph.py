@@ -3,8 +3,14 @@
 Each peer has a bit, and its connections are an integer with the bits of its neighbours. A search in a full
 mesh of hundreds of peers then takes only hundreds of integer operations.
 
-``listed`` has all connections that a peer reports. ``mutual`` has the connections that both ends report as
-established; only these carry container frames.
+Each peer has three such sets, each a subset of the set before it, and each with a counter of changes:
+
+    set           the connections that                 counter
+    listed        the peer reports, in any state       generation, which also counts added and removed peers
+    _established  the peer reports as established      claims_generation
+    mutual        both ends report as established      mutual_generation
+
+Only the ``mutual`` connections carry container frames.
 """
 
 from collections.abc import Iterable
@@ -46,10 +52,8 @@ class Graph:
 
     def __init__(self) -> None:
         self.generation = 0
-        """Counts changes of the peers and of ``listed``."""
         self.claims_generation = 0
-        """Counts changes of ``_established``, the connections that one end reports as established."""
-        self.mutual_generation = 0  # counts changes of ``mutual``
+        self.mutual_generation = 0
         self.names: list[PeerName] = []
         self.listed: list[int] = []
         self.mutual: list[int] = []
@@ -105,7 +109,7 @@ class Graph:
             listed |= mask
             if connection.established:
                 established |= mask
-        others = ~(1 << own_bit)
+        others = ~(1 << own_bit)  # ignores a connection to itself
         self._set(own_bit, listed & others, established & others)
 
     def remove(self, names: Iterable[PeerName]) -> None:

@@ -18,7 +18,12 @@ ANNOUNCE_SECONDS = 0.1
 
 
 class TopologyMaintenance:
-    """Does that work after each change, with two timers."""
+    """Resolves a conflict of short ids immediately after a change, and does the rest with two timers.
+
+    - The ``TopologyChanged`` event is rate-limited, and more strictly while this host is overloaded.
+    - Unreachable peers are removed only ``RECONNECT`` seconds after a change, because connections often
+      return immediately.
+    """
 
     def __init__(
         self, topology: Topology, load: Load, rng: Random, emit: Callable[[MeshEvent], None]
@@ -75,6 +80,7 @@ class TopologyMaintenance:
         self._announce_at = min(self._announce_at, max(now.mono, allowed_at))
 
     def _announce(self, now: Instant) -> None:
+        """Tell the node, if that is due. Nothing is sent to other hosts."""
         if now.mono >= self._announce_at:
             self._announce_at = math.inf
             self._announced_at = now.mono

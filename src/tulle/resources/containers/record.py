@@ -110,7 +110,9 @@ class ContainerRecord(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=T
     def project_names(self) -> set[str]:
         """The DNS names that it reserves for its project, in lower case."""
         aliases = self.aliases
-        if aliases is None:  # 0.16 does not tell aliases from a host name
+        if aliases is None:
+            # 0.16 does not tell aliases from a host name. So take all its relative DNS names, except the
+            # container's own name and those that look like a short container ID.
             names = {name for endpoint in self.endpoints for name in endpoint.names} - {self.name}
             aliases = tuple(
                 name for name in names if not name.endswith(".") and not is_truncated_id(f"{name}.")
@@ -181,7 +183,7 @@ class Volume(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     locations: tuple[Location, ...] = ()
     """Where the data is on the claiming host; empty if that is not known."""
     is_awaited: bool = False
-    """A user has moved the claim to another host, where no container has used the volume yet."""
+    """A user has moved the claim to the claiming host, where no container has used the volume yet."""
 
     def overlaps(self, other: Volume) -> bool:
         """Whether both are the same data. A directory, except the project root, includes those below it."""
@@ -234,7 +236,8 @@ class Claim(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
     @property
     def service(self) -> str:
-        """The first word of ``subject``. A container name and a host name may follow, which 0.16 compares."""
+        """The first word of ``subject``. Compose's ``container_name`` and ``hostname`` may follow there,
+        which 0.16 compares."""
         return self.subject.partition(" ")[0]
 
     @property

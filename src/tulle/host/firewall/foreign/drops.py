@@ -26,6 +26,8 @@ from tulle.host.nftables.nfnetlink import (
 )
 from tulle.host.nftables.owned_table import Table
 
+_NO_COUNTER = -1  # in place of a number of packets
+
 
 class _Dropping(NamedTuple):
     """A rule that drops packets, or a chain's drop policy, whose ``handle`` is empty."""
@@ -43,12 +45,16 @@ def find_drops(seconds: float) -> list[str]:
     before = dict(_drops())
     time.sleep(seconds)
     return sorted(
-        {dropping.chain for dropping, packets in _drops() if packets < 0 or packets > before.get(dropping, 0)}
+        {
+            dropping.chain
+            for dropping, packets in _drops()
+            if packets == _NO_COUNTER or packets > before.get(dropping, 0)
+        }
     )
 
 
 def _drops() -> Iterator[tuple[_Dropping, int]]:
-    """Each rule and chain policy that drops packets, with how many it has dropped; -1 without a counter."""
+    """Each rule and chain policy that drops packets, with how many it has dropped, or ``_NO_COUNTER``."""
     with NftSocket() as kernel:
         chains, rules = kernel.dump(GETCHAIN), kernel.dump(GETRULE)
     for message, found in _of_others(chains):
@@ -71,9 +77,10 @@ def _of_others(messages: list[Message]) -> Iterator[tuple[Message, dict[int, byt
 
 
 def _is_own(family: int, name: str) -> bool:
-    return tables.lifetime_of(Table(FAMILY_NAMES[family], name)) is not None
+    return tables.lifetime_of(Table(FAMILY_NAMES[family], name)) is not None  # only tulle's tables have one
 
 
 def _packets(counter: bytes) -> int:
+    """The number of packets in a counter's netlink attributes, which are empty if there is no counter."""
     found = dict(attributes(counter)).get(COUNTER_PACKETS)
-    return -1 if found is None else int.from_bytes(found)
+    return _NO_COUNTER if found is None else int.from_bytes(found)

@@ -24,7 +24,10 @@ class OtherFirewalls:
         self._nftables: list[foreign_chains.NftTable] = []
         self._legacy: list[legacy_iptables.LegacyTable] = []
         self.is_current = True
-        """False if the legacy tables were locked at the last ``read``."""
+        """False if the legacy tables were locked at the last ``read``.
+
+        ``tables`` then keeps their earlier contents, and ``changes`` leaves them out.
+        """
         self.tables: list[ForeignTable] = []
         self.obstacles = Obstacles([])
         """Finds the rules in ``tables`` that drop a sample packet. It is a new object after each change of
@@ -32,7 +35,7 @@ class OtherFirewalls:
         """
         self.fingerprint = 0
         """A hash of the rules in ``tables``. Changes of tulle's own tables do not affect it."""
-        self.saved = SavedRules()
+        self.saved = SavedRules()  # finds saved firewall files that have a damaged accept rule of tulle
 
     def read(self) -> None:
         """Update the snapshot. nftables is read only if the kernel has counted a change."""
@@ -62,6 +65,7 @@ class OtherFirewalls:
         return [plan for table in tables for plan in chain_policy.plans(table, accepted) if plan.differs]
 
     def apply(self, plan: ChainPlan, accepted: AcceptedTraffic | None) -> None:
+        """Correct the chain of this plan; for a legacy table, correct all legacy chains."""
         if not isinstance(plan.table, legacy_iptables.LegacyTable):
             foreign_chains.apply(plan, accepted, self._bridge)
         else:

@@ -16,8 +16,8 @@ from tulle.host.firewall.foreign.nft_rules import number_of
 from tulle.host.netlink.notifications import attributes
 from tulle.host.nftables.nfnetlink import GETTABLE, NAME, NftSocket, text_of
 
-_FLAGS, _HAS_OWNER = 2, 2
-"""``NFTA_TABLE_FLAGS``, and its bit ``NFT_TABLE_F_OWNER``."""
+_FLAGS = 2  # the attribute NFTA_TABLE_FLAGS
+_HAS_OWNER = 2  # its bit NFT_TABLE_F_OWNER
 _INTERFACES = Field.INCOMING, Field.OUTGOING, Field.INCOMING_BRIDGE, Field.OUTGOING_BRIDGE
 _PORTS = Field.PORT, Field.TRACKED_PORT
 
@@ -51,9 +51,9 @@ def read_all() -> dict[tuple[int, str], ProtectedTable]:
     with NftSocket() as kernel:
         tables = [(message.family, dict(attributes(message.body))) for message in kernel.dump(GETTABLE)]
         names = [
-            (family, text_of(found[NAME]))
-            for family, found in tables
-            if number_of(found.get(_FLAGS, bytes(4))) & _HAS_OWNER
+            (family, text_of(table[NAME]))
+            for family, table in tables
+            if number_of(table.get(_FLAGS, bytes(4))) & _HAS_OWNER
         ]
         return {(family, name): _read(Decoder(kernel, family, name)) for family, name in names}
 
@@ -62,7 +62,7 @@ def ports_of_chain(family: int, table: str, chain: str) -> list[range] | None:
     """The destination ports that a chain matches; None if it has no rules. Blocking. Raises OSError."""
     with NftSocket() as kernel:
         rules = Decoder(kernel, family, table).rules(chain)
-    return [span for _, rule in rules for span in _ports(rule)] if rules else None
+    return [span for _chain, rule in rules for span in _ports(rule)] if rules else None
 
 
 def interfaces_of(family: int, table: str) -> set[str]:
@@ -71,7 +71,8 @@ def interfaces_of(family: int, table: str) -> set[str]:
     Blocking. Raises OSError.
     """
     with NftSocket() as kernel:
-        return _interfaces(rule for _, rule in Decoder(kernel, family, table).rules() if not rule.is_ours)
+        rules = Decoder(kernel, family, table).rules()
+        return _interfaces(rule for _chain, rule in rules if not rule.is_ours)
 
 
 def includes(interfaces: Iterable[str], name: str) -> bool:
@@ -82,13 +83,16 @@ def includes(interfaces: Iterable[str], name: str) -> bool:
 def _read(decoder: Decoder) -> ProtectedTable:
     rules = decoder.rules()
     return ProtectedTable(
-        frozenset(_interfaces(rule for _, rule in rules)),
-        tuple(PortRule(chain, _protocol(rule), ports) for chain, rule in rules if (ports := _ports(rule))),
-        tuple(rule.handle for _, rule in rules),
+        interfaces=frozenset(_interfaces(rule for _chain, rule in rules)),
+        ports=tuple(
+            PortRule(chain, _protocol(rule), ports) for chain, rule in rules if (ports := _ports(rule))
+        ),
+        rules=tuple(rule.handle for _chain, rule in rules),
     )
 
 
 def _values(rule: ForeignRule, *fields: Field, negated: bool = False) -> list[Value]:
+    """The values that a rule requires in these fields; with ``negated``, the values that it excludes."""
     conditions = (each for each in rule.conditions if each.field in fields and each.negated == negated)
     return [value for condition in conditions for value in condition.values]
 
@@ -108,6 +112,6 @@ def _ports(rule: ForeignRule) -> tuple[range, ...]:
     decoded as "not 0-79" and "0-90".
     """
     excluded = (span for span in _values(rule, *_PORTS, negated=True) if isinstance(span, range))
-    first = max((span.stop for span in excluded if span.start == 0), default=0)
+    lowest_port = max((span.stop for span in excluded if span.start == 0), default=0)
     spans = (span for span in _values(rule, *_PORTS) if isinstance(span, range))
-    return tuple(range(max(first, span.start), span.stop) for span in spans)
+    return tuple(range(max(lowest_port, span.start), span.stop) for span in spans)

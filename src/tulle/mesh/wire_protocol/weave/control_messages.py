@@ -46,7 +46,7 @@ def encode_features(values: dict[str, str]) -> bytes:
 
 
 def decode_features(body: bytes) -> dict[str, str]:
-    """Decode the body of the first frame. Raises BadMessage."""
+    """Decode the properties that the other end sends in the handshake's first frame. Raises BadMessage."""
     features: dict[str, str] = gob.decode(body, _FEATURES)[0]
     return features
 
@@ -86,17 +86,17 @@ def decode_message(body: bytes) -> Message | None:
     if tag == HEARTBEAT:
         return Heartbeat()
     if tag == GOSSIP:
-        return GossipMessage(*_decode(rest, 2))
+        return GossipMessage(*_decode(rest, fields=2))
     if tag == BROADCAST:
-        return BroadcastMessage(*_decode(rest, 2))
+        return BroadcastMessage(*_decode(rest, fields=2))
     if tag == UNICAST:
-        return UnicastMessage(*_decode(rest, 3))
+        return UnicastMessage(*_decode(rest, fields=3))
     if tag == CONTROL:
         if len(rest) < 2:
             raise BadMessage("a control message is too short")
-        return Control(rest[0], rest[1], rest[2:])
+        return Control(transport=rest[0], tag=rest[1], payload=rest[2:])
     if tag in BARE_CONTROL:
-        return Control(0, tag, rest)
+        return Control(transport=0, tag=tag, payload=rest)
     if tag == ENQUIRY:
         return HeartbeatRequest()
     if tag == KEY_EXCHANGE:
@@ -112,7 +112,10 @@ def _encode_header(*values: object) -> bytes:
 
 
 def _decode(data: bytes, fields: int) -> tuple[Any, ...]:
-    """Decode a header of ``fields`` values, and the payload after it. Headers repeat, so they are cached."""
+    """Decode the first ``fields`` values of ``_HEADER`` and the payload, such as (channel, source, payload).
+
+    Headers repeat, so they are cached.
+    """
     header, payload = gob.split(data, fields)
     if len(header) > _MAX_HEADER:
         raise BadMessage("a gossip channel has an overlong name")
