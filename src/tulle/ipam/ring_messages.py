@@ -5,6 +5,9 @@ space sends a request to an owner. The owner changes the ring or sends a denial,
 
 Rings that were bootstrapped separately have different seeds, and cannot be merged. But a ring without
 addresses in use can *yield*: the other ring replaces it (``unused_ring``).
+
+After a restart, the stored ring may be outdated, because other peers may have taken over our ranges. So no
+space is given away until the ``startup_grace`` is over: a peer has sent its ring, or none has come in time.
 """
 
 from collections.abc import Iterable, Mapping, Set
@@ -46,6 +49,7 @@ class MessageHandler:
         rng: Random,
         unused_ring: UnusedRing | None,
     ) -> None:
+        """``directory`` knows the other peers. ``unused_ring`` is None if yielding is turned off."""
         self._owned, self._election, self._unused_ring = owned, election, unused_ring
         self._directory, self._journal = directory, journal
         self._encoded = b""  # the last result of ``encode``
@@ -61,6 +65,7 @@ class MessageHandler:
 
         The same bytes go to one neighbour after the other, so the last encoding is kept.
         """
+        # The mesh distributes the host names of reachable owners anyway.
         nicknames = self._directory.nicknames_of_absent(self._owned.ring.owners)
         if not self._owned.has_ring:
             state = weave.State(nicknames) if keys == RING_QUERY else self._state(nicknames)
@@ -105,7 +110,10 @@ class MessageHandler:
         self.respond(wanted, self._owned.donate(wanted, to) if is_permanent else None, to, now)
 
     def handle_block_request(self, wanted: Range, usable: Range, to: PeerName, now: Instant) -> None:
-        """Respond to an ephemeral host's request for ``wanted``, with a block from its part ``usable``."""
+        """Respond to an ephemeral host's request for space in ``wanted``.
+
+        ``usable``: the part of ``wanted`` from which this host may lend a block.
+        """
         if self.may_lend(to, now):
             self.respond(wanted, self._owned.lend(usable, to), to, now)
 
@@ -188,7 +196,7 @@ class MessageHandler:
         ours = self._owned.ring
         if self._unused_ring is None or ours.range != theirs.range or ours.seeds == theirs.seeds:
             return False
-        if self._unused_ring.is_yielding(theirs):
+        if self._unused_ring.is_yielding(theirs):  # the sender is about to replace its ring with ours
             self.send_ring(sender, now)
             return True
         if not self._unused_ring.should_yield_to(theirs, sender):
@@ -205,6 +213,11 @@ class MessageHandler:
         return self._directory.reachable - self._directory.ephemeral.known
 
     def _carry_out_step(self, step: Step) -> None:
+        """Do what the election asks for after an event.
+
+        ``step.chosen``: the election is over, and these peers own the first ring. ``step.vote``: our vote has
+        changed. ``step.ask``: other peers should be asked for a ring.
+        """
         if step.chosen is not None:
             self._owned.divide(step.chosen)
             self._journal.save(VOTE, VOTE_KEY, None)  # deletes the vote

@@ -8,6 +8,7 @@ Each function returns the records that a host saves, and with which it then rest
 - ``follow`` runs on a host that was offline meanwhile.
 
 The order of the hosts in the message becomes their seniority, whatever they say about their own join times.
+The senior host wins if two hosts revoke each other or use the same peer ID (``seniority``).
 
 The functions compute the records by running a temporary ``MembersChannel``. That channel ignores the dialect
 argument ("weave") of its gossip methods.
@@ -53,7 +54,7 @@ def convert(
     channel = _begin(me, list(hosts.values()), at, rng, now)
     for name, key in others.items():
         channel.gatekeeper.admit(name, key)
-    channel.commands.rotate(new_password(rng))
+    channel.commands.rotate(new_password(rng))  # publishes it, encrypted for the admitted hosts
     statements = channel.encode_all("weave", now)
     return Conversion(at, [(int(name), key) for name, key in hosts.items()], statements), _saves(channel, now)
 
@@ -77,7 +78,7 @@ def follow(me: ThisHost, known: Mapping[PeerName, bytes], rng: Random, now: Inst
     """The state of this host if others encrypted the cluster while it was offline.
 
     ``known``: the hosts' keys by peer ID, as this host has stored them. It admits these hosts, and later
-    receives the password from them.
+    receives the password from them. The record ``FOLLOWING`` notes that it may not have the password yet.
     """
     channel = MembersChannel(me, rng)
     channel.tick(now)
@@ -89,7 +90,8 @@ def follow(me: ThisHost, known: Mapping[PeerName, bytes], rng: Random, now: Inst
 def _begin(me: ThisHost, order: Sequence[bytes], at: int, rng: Random, now: Instant) -> MembersChannel:
     """A new channel in which the hosts joined in this ``order``, beginning at the time ``at``."""
     channel = MembersChannel(me, rng)
-    channel.commands.set_founders(order, min(max(at, 0), LATEST - len(order)))
+    first_join = min(max(at, 0), LATEST - len(order))  # no host's join time may exceed ``LATEST``
+    channel.commands.set_founders(order, first_join)
     channel.tick(now)
     return channel
 

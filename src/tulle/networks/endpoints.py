@@ -83,7 +83,7 @@ class Container:
     @property
     def shown(self) -> str:
         """The name for messages."""
-        has_engine_id = self.id not in (self.namespace, self.reference)
+        has_engine_id = self.id not in (self.namespace, self.reference)  # or else it is derived from them
         return self.name or (self.id[:12] if has_engine_id else self.reference)
 
     def may_share(self, other: Container) -> bool:
@@ -220,7 +220,10 @@ class Endpoints:
         ]
 
     def beside(self, container: Container) -> list[Endpoint]:
-        """The endpoints in the network namespace of a container, whichever engine connected them."""
+        """The endpoints in the network namespace of a container, whichever engine connected them.
+
+        An equal ``reference`` is not enough if both ids are known: a later namespace can reuse the name.
+        """
         places = [place for place in (container.namespace, container.reference) if place]
         by_veth = {endpoint.veth: endpoint for place in places for endpoint in self._with("place", place)}
         return [endpoint for endpoint in by_veth.values() if endpoint.container.may_share(container)]
@@ -233,8 +236,9 @@ class Endpoints:
 
     def networks(self) -> list[Network]:
         """The isolated networks that have endpoints here."""
-        used = [next(iter(veths)) for veths in self._veths["network"].values()]
-        return [network for veth in used if (network := self._by_veth[veth].network) != SHARED]
+        one_veth_per_network = [next(iter(veths)) for veths in self._veths["network"].values()]
+        networks = (self._by_veth[veth].network for veth in one_veth_per_network)
+        return [network for network in networks if network != SHARED]
 
     def _with(self, kind: str, value: object) -> Iterator[Endpoint]:
         return (self._by_veth[veth] for veth in list(self._veths[kind].get(value, ())))

@@ -14,6 +14,14 @@ steps:
 3. ``keys_changed`` takes the tunnel over, and from then on it is probed.
 
 The tunnels that an earlier daemon left in the kernel (``adopt``) are taken over in the same way.
+
+The node reads the paths in four forms:
+
+    method     includes                              maps
+    working    working sleeve paths                  short id -> peer
+    names      working sleeve and WireGuard paths    short id -> peer
+    hops       working sleeve and WireGuard paths    peer -> hop
+    direct     all WireGuard paths, working or not   peer -> hop
 """
 
 from collections.abc import Mapping, Set
@@ -127,7 +135,7 @@ class DirectPaths:
         # Peers that have a link, or need none, get no attempt at a direct path.
         self._rendezvous.set_peers(reachable, linked=established | unneeded, pending=pending, now=now)
         newly_needed = self._unneeded - unneeded
-        self._rendezvous.request_offers(newly_needed, now)
+        self._rendezvous.request_offers(newly_needed, now)  # this host has ignored their offers until now
         self._linked, self._unneeded = established | pending, unneeded
         if self._kernel_paths is not None:
             for peer in self._linked:  # a link has its own WireGuard path
@@ -137,7 +145,7 @@ class DirectPaths:
         self._update_short_ids(short_ids, now)
 
     def _update_short_ids(self, short_ids: Mapping[PeerName, ShortId], now: Instant) -> None:
-        """Give each direct path the current short id of its peer.
+        """Give each sleeve path, and the WireGuard path that follows it, the current short id of its peer.
 
         A peer that the mesh has forgotten keeps its short id, until another peer has that id.
         """
@@ -161,7 +169,7 @@ class DirectPaths:
             for peer in without_link:
                 if peer in self._lost_links and not self._announces_link(peer):
                     self._kernel_paths.adopt([self._lost_links.pop(peer)])
-                self._kernel_paths.take_over(peer, short_ids[peer], now)
+                self._kernel_paths.take_over(peer, short_ids[peer], now)  # only if its tunnel was adopted
 
     def credentials_changed(self, now: Instant) -> None:
         """The members have changed: close the paths whose peer's host key is no longer valid."""
@@ -184,7 +192,10 @@ class DirectPaths:
                 self._update_kernel_path(peer, now)
 
     def rejoin(self, peer: PeerName, short_id: ShortId, endpoint: UdpAddress, now: Instant) -> Hop | None:
-        """Open a WireGuard path to a former neighbour whose daemon is down. None: there is no such path."""
+        """Open a WireGuard path to a former neighbour whose daemon is down, but whose kernel knows this host.
+
+        Returns the path's hop; None if there is no such path.
+        """
         return self._kernel_paths.rejoin(peer, short_id, endpoint, now) if self._kernel_paths else None
 
     def relayed(self, peers: Set[PeerName], now: Instant) -> None:
@@ -192,8 +203,8 @@ class DirectPaths:
 
         If the number of direct paths is at its limit, such peers displace peers whose direct path is idle.
         """
-        direct = {peer: self._sleeve.busy_until(known.path) for peer, known in self._sleeve_paths.items()}
-        self._rendezvous.frames_sent(peers, direct, now)
+        last_used = {peer: self._sleeve.busy_until(known.path) for peer, known in self._sleeve_paths.items()}
+        self._rendezvous.frames_sent(relayed=peers, direct=last_used, now=now)
 
     def path_changed(self, event: DirectPathUp | DirectPathDown, now: Instant) -> str | None:
         """A sleeve path works now, or is lost. Returns a log line; None if it is no current direct path."""

@@ -44,9 +44,11 @@ def within_component(
     all_are_outside = bool(origins) and origins.isdisjoint(inside)
     if all_are_outside and not any(directory.at(int(address)) for address in addresses):  # the last resort
         return set()
-    simulates_frames = machine.daemon.reach is None  # ``reach`` is the transport that replaces frames
+    # A simulation can replace VXLAN and its probes by the stub ``reach``, which sends no frames.
+    simulates_frames = machine.daemon.reach is None
     if not simulates_frames:  # there are no direct paths
         return addresses
+    # Keep each address that has a live record of a host that is not behind such a path.
     behind_direct_paths = machine.daemon.node.reachable - inside
     return {
         address
@@ -82,7 +84,7 @@ def answer_from_other_network(machine: Machine) -> str:
 
 
 def _wrong_addresses(component: Sequence[Machine]) -> str:
-    """Checks that every host knows all addresses of containers on the shared network."""
+    """Checks that every host knows, from advertisements, exactly the shared network's used addresses."""
     containers = (container for machine in component for container in machine.containers.values())
     wanted = {int(address) for container in containers for address in container.addresses}
     for machine in component:
@@ -104,16 +106,16 @@ def _wrong_addresses(component: Sequence[Machine]) -> str:
 
 def _wrong_answers(component: Sequence[Machine]) -> str:
     """Checks that DNS answers have all addresses on the client's own network, and no others."""
-    members = _named_addresses(component)
+    by_network = _named_addresses(component)
     # Some names of every network, so that each client also asks for names that it must not resolve.
-    hostnames = [name for _, names in sorted(members.items()) for name in sorted(names)[:CHECKED_NAMES]]
+    hostnames = [name for _, names in sorted(by_network.items()) for name in sorted(names)[:CHECKED_NAMES]]
     for machine in component:
         one_client_per_network = {
             network.id: (network, address) for network, address in machine.memberships.values()
         }
         for network, client in one_client_per_network.values():
             for hostname in hostnames:
-                wanted = members.get(network.id, {}).get(hostname, set())
+                wanted = by_network.get(network.id, {}).get(hostname, set())
                 resolved = _resolve(machine, network, client, hostname)
                 if within_component(machine, component, resolved) != wanted:
                     return f"h{machine.number} answers {hostname} on {network.name} with {sorted(resolved)}"
@@ -122,13 +124,13 @@ def _wrong_answers(component: Sequence[Machine]) -> str:
 
 def _named_addresses(component: Sequence[Machine]) -> dict[str, dict[str, set[IPv4Address]]]:
     """The containers' addresses on isolated networks, by network ID and DNS name."""
-    members: dict[str, dict[str, set[IPv4Address]]] = {}
+    by_network: dict[str, dict[str, set[IPv4Address]]] = {}
     for machine in component:
         for ident, hostname, _ in machine.named:
             if ident in machine.memberships:
                 network, address = machine.memberships[ident]
-                members.setdefault(network.id, {}).setdefault(hostname, set()).add(address)
-    return members
+                by_network.setdefault(network.id, {}).setdefault(hostname, set()).add(address)
+    return by_network
 
 
 def _resolve(machine: Machine, network: Network, client: IPv4Address, hostname: str) -> set[IPv4Address]:

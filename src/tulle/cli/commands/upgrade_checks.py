@@ -54,7 +54,8 @@ def _variables(session: Session) -> dict[str, str]:
     The flags of a daemon that a user has started by hand cannot be read, so the checks may report too much
     for it.
     """
-    return dict(entry.partition("=")[::2] for entry in _process_file(session, "environ").split("\0") if entry)
+    entries = (entry.partition("=") for entry in _process_file(session, "environ").split("\0") if entry)
+    return {name: value for name, _, value in entries}
 
 
 def _exec_start(session: Session) -> str:
@@ -84,8 +85,10 @@ def check_hosts(shells: Sequence[Shell], package: Package, concurrency: int) -> 
         hosts = {shell: each for shell, each in inspected.items() if not isinstance(each, str)}
         results = list(pool.map(lambda shell: _check(shell, *hosts[shell]), shells))
     # Mention the cluster's hosts that need the upgrade too, but that the user has not listed.
-    listed = {host.name for _, host in hosts.values()}
-    unlisted = {name for each in results for peer, name in each.outdated.items() if peer not in listed}
+    listed_ids = {host.name for _, host in hosts.values()}  # a survey's ``name`` is the peer ID
+    unlisted = {
+        name for result in results for peer_id, name in result.outdated.items() if peer_id not in listed_ids
+    }
     if unlisted:
         note(f"note: these hosts are not listed, so they are not checked: {', '.join(sorted(unlisted))}")
     return {shell.name: result.findings for shell, result in zip(shells, results, strict=True)}
@@ -101,12 +104,13 @@ def _inspect(shell: Shell, package: Package) -> tuple[Package, Survey] | str:
 
 
 def _check(shell: Shell, package: Package, host: Survey) -> CheckResult:
+    """The result is empty unless the package has checks, and the host runs a daemon of an older version."""
     if has_checks(package, host):
         note(f"{shell.name}: runs the checks of version {package.version}")
         return run_checks(shell, package, host)
     if host.report is None:
         note(f"{shell.name}: cannot be checked, because its daemon does not run")
-    return CheckResult(host.name, {}, [])
+    return CheckResult(id=host.name, outdated={}, findings=[])
 
 
 def as_text(findings: Findings) -> str:

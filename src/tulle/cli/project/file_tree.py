@@ -54,8 +54,10 @@ def size(root: str) -> int:
 
 
 def stamp(roots: Iterable[str]) -> str:
-    """A hash of the metadata below these directories. Any write changes it, because no process can set a
-    file's ctime."""
+    """A hash of the metadata below these directories, by which a move notices that the data was changed.
+
+    Any write changes the hash, because no process can set a file's ctime.
+    """
     result = hashlib.sha256()
     for root in roots:
         for path, status in entries(root):
@@ -65,7 +67,8 @@ def stamp(roots: Iterable[str]) -> str:
 
 def digest(root: str) -> str:
     """A hash by which a copy is verified. It covers content, owners, modes, times, links and attributes."""
-    result, first_names = hashlib.sha256(), dict[tuple[int, int], str]()
+    result = hashlib.sha256()
+    first_paths: dict[tuple[int, int], str] = {}  # of the files with hard links, by device and inode
     for path, status in entries(root):
         full = os.path.join(root, path)
         facts: list[object] = [path, status.st_mode, status.st_uid, status.st_gid, status.st_rdev]
@@ -73,15 +76,11 @@ def digest(root: str) -> str:
             facts.append(os.readlink(full))
         elif stat.S_ISREG(status.st_mode):
             # Hard links are described by the first path of their file, whose content is read only once.
-            first = (
-                first_names.setdefault((status.st_dev, status.st_ino), path) if status.st_nlink > 1 else path
-            )
-            facts += [
-                first,
-                status.st_size,
-                status.st_mtime_ns // 10**9,
-                checksum(full) if first == path else 0,
-            ]
+            first_path = path
+            if status.st_nlink > 1:
+                first_path = first_paths.setdefault((status.st_dev, status.st_ino), path)
+            content = checksum(full) if first_path == path else 0
+            facts += [first_path, status.st_size, status.st_mtime_ns // 10**9, content]
         result.update(repr([*facts, _attributes(full)]).encode())
     return result.hexdigest()
 
@@ -116,7 +115,7 @@ def _attributes(path: str) -> list[tuple[str, bytes]]:
 
 def pack(root: str) -> Iterator[bytes]:
     """A directory as a tar archive. Raises UserError."""
-    # Status 1 means that a file has changed meanwhile, which the stamp shows too.
+    # Status 1 means that a file has changed meanwhile. The caller learns that from ``stamp``.
     with _tar(root, "--create", "--sparse", "--format=posix", ".", accepted=(0, 1)) as (_, output):
         while block := output.read(BLOCK):
             yield block

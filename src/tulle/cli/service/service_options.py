@@ -45,13 +45,14 @@ def current_options(variables: Mapping[str, str]) -> dict[str, Value]:
         # The daemon ignores empty variables, except TULLE_PUBLISHED_PORTS, whose default would open ports.
         if text or (text is not None and flag.field == "published_ports"):
             options[flag.field] = normalized(flag.field, text)
-    repeated: dict[str, tuple[str, ...]] = {}
+    # Flags replace the variables. A repeatable flag collects its values; of any other, the last applies.
+    all_values: dict[str, tuple[str, ...]] = {}
     for written_flag, value, _ in _parse_option_words(variables):
         if written_flag is None:
             continue
         field = written_flag.field
-        repeated[field] = (*repeated.get(field, ()), value)
-        options[field] = normalized(field, repeated[field] if written_flag.repeatable else value)
+        all_values[field] = (*all_values.get(field, ()), value)
+        options[field] = normalized(field, all_values[field] if written_flag.repeatable else value)
     return options
 
 
@@ -63,14 +64,17 @@ def normalized(field: str, value: Value) -> Value:
 
 
 def configured_path(variables: Mapping[str, str], field: str) -> str:
-    """The ``socket``, ``state_dir`` or ``password_file`` in these variables; "" for the default."""
+    """The ``socket``, ``state_dir`` or ``password_file`` in these variables; "" for the default.
+
+    These three options are not in ``FLAGS``, so ``current_options`` ignores them.
+    """
     words = [word for written in _parse_option_words(variables) for word in written.words]
     path = variables.get(_variable(field), "")
     for word, following in pairwise([*words, ""]):
         spelling, equals, value = word.partition("=")
         if spelling == "--" + field.replace("_", "-"):
             path = value if equals else following
-    return path and os.path.normpath(path)
+    return os.path.normpath(path) if path else ""
 
 
 def changed_variables(

@@ -32,7 +32,15 @@ from tulle.networks.network import SHARED, Network
 
 
 class Containers(AttachmentReconciler):
-    """Adds the requests to the base class, which applies the records and handles exiting containers."""
+    """Adds the requests to the base class, which applies the records and handles exiting containers.
+
+    The requests use these parts of the base class:
+
+    - ``attachments`` has the records, and ``endpoints`` what is connected in the kernel.
+    - ``rollback_on_error`` restores a container's records, addresses and names if its block fails.
+    - ``withdraw`` removes some addresses from a container, and then releases them.
+    - ``end`` removes everything of a container, as after its exit.
+    """
 
     async def attach(self, request: AttachRequest) -> list[IPv4Interface]:
         """Connect a container to a network, or give it more addresses there. Returns the requested ones.
@@ -50,7 +58,7 @@ class Containers(AttachmentReconciler):
             request = self._with_engine_identity(request)
             name = next(iter(request.names or ()), "")
             container = replace(container, name=name, namespace=request.namespace)
-            with self._around_attach(request):
+            with self._around_attach(request):  # the features' hooks
                 return await self._attach(request, container, network, specs)
 
     async def _attach(
@@ -70,6 +78,7 @@ class Containers(AttachmentReconciler):
             recording = self._record_request(request, container, network, specs, before)
             addresses = await while_alive(ref.reference, recording)
             await self.attachments.saved()
+            # ``repaired``: configure the interface on this network again, even if it has its addresses.
             await self.reconcile(ref.id, self.attachments.of(ref.id), repaired=network_key(network))
             if request.engine == NAMESPACE:  # runtimes write the files of their own containers
                 self.files.write(request, addresses)
@@ -118,7 +127,8 @@ class Containers(AttachmentReconciler):
         wanted = Attachment.requested(request, container, network, addresses, before)
         if before is None:
             default_mac = self.networks.mac(network, addresses[0].ip)
-            # If the requested MAC address is one that tulle has generated, a user has not chosen it.
+            # A tool that recreates a container requests the old container's MAC address. That is not a user's
+            # choice, so ``chosen_mac`` returns None for addresses that tulle has generated.
             others = self.endpoints if request.mac else ()
             generated = [other.mac for other in others if mac_bytes(other.mac).startswith(SHARED_PREFIX)]
             mac = chosen_mac(request.mac, network, [default_mac, *generated])
@@ -174,6 +184,7 @@ class Containers(AttachmentReconciler):
         """
         async with self.veths.locks.of(container_id):
             for record in self.attachments.of(container_id):
+                # The DNS suffix on an isolated network is ".NETWORK.DOMAIN"; on the shared network it is "".
                 zone = self.networks.zone(self.networks.with_id(record.network))
                 names = tuple(name if stored_name == former else stored_name for stored_name in record.names)
                 suffix = f"{zone}." if zone else f".{self.names.domain}"

@@ -154,6 +154,7 @@ def dns_report(
     upstream_reason: str = "",
     with_tombstones: bool = False,
 ) -> DnsReport:
+    """The section about DNS. It includes the last known records of unreachable hosts (``names.absent``)."""
     return DnsReport(
         domain=names.domain,
         upstream=list(upstream),
@@ -199,6 +200,9 @@ def member_reports(members: MembersChannel | None) -> list[MemberReport]:
         return []
     view, origins = members.view, members.commands.origins()
     outdated = view.outdated()
+    # These are sets of host keys. ``present``: the members that have not left, and were not removed.
+    # ``outdated``: they have not confirmed the latest password or revocation. ``known``: all admitted keys.
+    # A key is "excluded" if it was admitted elsewhere during a revocation, and has to be admitted again.
     keys_by_state = {
         "member": view.present - outdated,
         "outdated": view.present & outdated,
@@ -279,6 +283,7 @@ def _shown_address(reported: str) -> str:
 
 
 def _unicast_routes(node: Node) -> list[UnicastRoute]:
+    """The next hop of frames to each peer. The route to this host itself has none, so it shows a null ID."""
     ours = UnicastRoute(dest=format_name(node.mesh.self_name), via=format_name(UNKNOWN_PEER))
     return [ours] + [
         UnicastRoute(dest=format_name(peer), via=format_name(node.next_hop(peer) or hop))
@@ -293,7 +298,8 @@ def _unreachable(node: Node, now: float, started: float) -> list[UnreachableRepo
     reached the daemon of such a host, the host is reported as last reached at ``started``.
     """
     forwarding, wall = node.without_daemon(now), time.time()
-    only_forwarding = forwarding - node.mesh.routes.unicast_all.keys()
+    reached_by_gossip = node.mesh.routes.unicast_all.keys()
+    only_forwarding = forwarding - reached_by_gossip
     last_reached = dict.fromkeys(only_forwarding, started) | node.datapath.missed_time.last_reached()
     return [
         UnreachableReport(
@@ -327,6 +333,7 @@ def _interests(node: Node) -> list[MulticastInterest]:
 
 
 def mac_reports(mesh: Mesh, path: DataPath) -> list[MacReport]:
+    """The host of each MAC address that the data path knows. This host's own have the short id None."""
     owners = mesh.short_ids
     seen = path.last_seen()
     rows = []

@@ -2,8 +2,10 @@
 
 Watches of Pods, Namespaces and NetworkPolicies only note which objects have changed, by their keys
 (NAMESPACE/NAME). A thread then passes the changes to the ``PolicyCompiler`` and writes the difference to
-nftables, so the event loop never waits for either. Until everything was listed once, the tables of the
-previous daemon stay as they are.
+nftables, so the event loop never waits for either.
+
+A watch is *complete* once it has listed all objects, and *current* while changes arrive from the API server.
+Until all watches are complete, the tables of the previous daemon stay as they are.
 
 A pod's address reaches the API server only after the pod has started. So nodes gossip the addresses of their
 *starting pods*, and policies admit such a pod from its first packet.
@@ -92,7 +94,7 @@ class Policies:
 
         # The results of the last compilation.
         self.connected_pods: Mapping[StartingPod, bool] = {}
-        """The pods of this node, and whether their Pod objects still lack the address."""
+        """The connected pods of this node. The value is True while the Pod object lacks the address."""
         self.listeners: list[Callable[[], None]] = []  # called when ``connected_pods`` has changed
         self._problems: list[Problem] = []
         self._write_error = ""
@@ -171,7 +173,8 @@ class Policies:
     def set_peers(self, peers: PeerAddresses) -> None:
         """Update the addresses of nodes and starting pods, and recompile the pods whose addresses changed."""
         before = self._peers or PeerAddresses()
-        peers = replace(peers, own_ips=peers.own_ips or before.own_ips)  # pods outlive a deleted Node
+        # ``own_ips`` is empty if this node's Node object was deleted. Its pods still run, so keep the IPs.
+        peers = replace(peers, own_ips=peers.own_ips or before.own_ips)
         if peers != self._peers:
             self._peers = peers
             changed = peers.starting_pods.items() ^ before.starting_pods.items()
@@ -199,6 +202,7 @@ class Policies:
             return await uncancelled(asyncio.to_thread(self._tables.denied_packets))
 
     def _name_at(self, address: Address) -> str:
+        """The key of the pod with this address, or else the name of the node with it; "" if unknown."""
         pod = self._compiler.holder(pod_number(address))
         return pod.key if pod is not None else (self._peers or PeerAddresses()).node_names.get(address, "")
 
@@ -213,7 +217,7 @@ class Policies:
         return (pod for pod in self._pods.objects.values() if pod.spec.node_name == self._node)
 
     def listed_by(self, address: int) -> tuple[str, ...]:
-        """The keys of the pods to which other nodes attribute this address."""
+        """The keys of the Pod objects that list this address. Other nodes attribute it to these pods."""
         return self._compiler.listed_by(address)
 
     def knows_pod(self, key: str, uid: str) -> bool:
@@ -272,12 +276,10 @@ class Policies:
         async with self._lock:
             if (peers := self._peers) is None or not all(watch.is_complete for watch in self.watches):
                 return
-            changes = {
-                setter: {
-                    key: _with_gossiped_ip(self._watch_of[setter].objects.get(key), peers) for key in keys
-                }
-                for setter, keys in self._changed_keys.items()
-            }
+            changes: dict[Setter, dict[str, Object | None]] = {}
+            for setter, keys in self._changed_keys.items():
+                objects = self._watch_of[setter].objects
+                changes[setter] = {key: _with_gossiped_ip(objects.get(key), peers) for key in keys}
             self._changed_keys.clear()
             sandboxes = {**self._being_connected, **self._sandboxes()}
             apply = partial(self._apply, changes, sandboxes, peers, from_scratch)
@@ -299,6 +301,7 @@ class Policies:
         Only other nodes' pods are scheduled. ``pods.py`` deletes the entries of a local address when the next
         pod gets it.
         """
+        # ``released`` has the previous pod of each address; ``assigned``, the changed addresses with a pod.
         released, assigned = self._compiler.take_address_changes()
         self._denials.remember({address: pod.key for address, pod in released.items()})
         remote = [address for address, pod in released.items() if pod.spec.node_name != self._node]
@@ -334,8 +337,12 @@ class Policies:
         self.ruleset = ruleset
 
     async def differences(self, complete: bool) -> list[Difference]:
-        """For the reconciler, which restores tables that another process has changed."""
-        if not complete:  # a change of the tables would have caused a notification, and a complete check
+        """For the reconciler, which restores tables that another process has changed.
+
+        The tables are read only in a ``complete`` check. Any change of them causes a notification, and so
+        such a check.
+        """
+        if not complete:
             return []
         async with self._lock:
             wrong = await uncancelled(asyncio.to_thread(self._tables.difference))

@@ -7,6 +7,8 @@ announced itself are never reclaimed without an operator.
 
 The ConfigMap also has a copy of the IPAM ring. A new node starts from that copy, so IPAM is bootstrapped only
 once, even if all nodes are replaced at the same time. The copy may be behind; rings merge in any order.
+
+In the code, ``registry`` is this ConfigMap.
 """
 
 from contextlib import suppress
@@ -47,9 +49,10 @@ class Registration(msgspec.Struct, frozen=True):
         """Whether the peer's state belongs to a former Node: its addresses were reclaimed, it was in another
         cluster, or the disk was copied.
 
-        Two conditions must hold: the Node has a new UID, and the peer's announcement is claimed or missing.
-        Neither is enough alone. A Node that was deleted by mistake also gets a new UID, and reapplying the
-        manifest can also leave an empty ConfigMap.
+        Two conditions must hold, because each alone has a harmless cause:
+
+        - The Node has a new UID. That also happens after it was deleted by mistake.
+        - The peer's announcement is claimed or missing. Reapplying the manifest can also empty the ConfigMap.
         """
         is_announced = registry.data.get(peer_entry(self.peer)) == node.key
         is_reclaimed = claim_entry(self.peer) in registry.data
@@ -108,8 +111,10 @@ def weave_nodes(config_map: KeyValues) -> dict[PeerName, str]:
 
 def ring_in(registry: KeyValues) -> Ring | None:
     """The ConfigMap's copy of the IPAM ring; None if there is no valid copy."""
-    return restore([(RING, RING_KEY, registry.data.get(RING_ENTRY, "").encode())], UNKNOWN_PEER).ring
+    record = RING, RING_KEY, registry.data.get(RING_ENTRY, "").encode()
+    return restore([record], me=UNKNOWN_PEER).ring
 
 
 def ring_text(ring: Ring) -> str:
-    return ring_record(ring, UNKNOWN_PEER).decode()
+    """The ring in the format of a host's state file. That format names the storing peer; here it is none."""
+    return ring_record(ring, me=UNKNOWN_PEER).decode()

@@ -46,7 +46,15 @@ from tulle.problems import Code
 
 
 class Veths(EndpointRegistry):
-    """The entry point for all changes to the interfaces of containers. Call ``start`` first."""
+    """The entry point for all changes to the interfaces of containers. Call ``start`` first.
+
+    These come from the base class, and change no interface:
+
+    - ``put`` and ``forget`` change the list ``endpoints``, and notify the subscribers.
+    - ``_mark_gone`` notes that a veth has disappeared; its endpoint stays listed. ``check`` looks for these.
+    - ``locked`` takes the lock of a veth's container. ``each`` does work for many veths under their locks.
+    - ``rechecks`` runs work for a veth in the background, and retries it after errors.
+    """
 
     def __init__(self, config: VethConfig, transport: str = "") -> None:
         """``transport``: the bridge's port towards other hosts, for gratuitous ARP."""
@@ -73,10 +81,10 @@ class Veths(EndpointRegistry):
         self._applied = applied or self._applied
         self._compare_with_applied()
         self._watchers = [
-            LinkWatcher(self._link_removed, self._removals_lost, only_removals=True),
-            LinkWatcher(self._veth_changed, self.check, is_watched=self.endpoints.with_index),
+            LinkWatcher(take=self._link_removed, missed=self._removals_lost, only_removals=True),
+            LinkWatcher(take=self._veth_changed, missed=self.check, is_watched=self.endpoints.with_index),
         ]
-        if self.has_gateway:
+        if self.has_gateway:  # the host can be the default gateway of containers
             self.events.changed.subscribe(Subscriber.DEFAULT_ROUTES, self._default_routes.changed)
         found = await asyncio.to_thread(take_over, self.bridge, find_network)
         # Read their IPv6 state first, so that subscribers get only one event for each endpoint.
@@ -88,7 +96,7 @@ class Veths(EndpointRegistry):
             if error is not None:
                 self.put(endpoint)  # list it anyway, so that it keeps its addresses
         for endpoint in self.endpoints:
-            await self.moved_interfaces.identify(endpoint.veth)
+            await self.moved_interfaces.identify(endpoint.veth)  # finds the id of a Docker namespace
         self.check()
 
     def _compare_with_applied(self) -> None:
@@ -129,11 +137,13 @@ class Veths(EndpointRegistry):
     ) -> Endpoint:
         """Connect a container, or repair the endpoint ``known`` and add addresses to it. Raises UserError.
 
+        ``wiring`` has what differs between containers, such as the network, engine and interface name.
+
         An interface that the engine moves stays on this host for now: see ``moved_interfaces``.
         """
         new = [address.ip for address in addresses if known is None or address not in known.addresses]
         async with AsyncExitStack() as reservations:
-            for reserve in self.events.reserving:
+            for reserve in self.events.reserving:  # each subscriber may refuse the new addresses
                 await reservations.enter_async_context(reserve(wiring.network, new))
             return await uncancelled(self._connect(container, addresses, wiring, known))
 

@@ -3,13 +3,16 @@
 A remote driver can only give Docker a prefix, to which Docker appends a number (``Join`` in moby's
 libnetwork/drivers/remote/driver.go, still in 29.7). For any other name, tulle renames the interface after the
 move. Docker finds an interface by the name that Docker chose, so that name stays as the interface's *altname*
-(the kernel's alternative name). The container's end of a veth has these names in turn:
+(the kernel's alternative name). For ``interface_name: eth1``, the container's end has these names in turn:
 
-    tiXXXX               created by tulle, and still on the host: its *waiting name*
-    tulle0               after Docker has moved it, with the prefix that tulle gave
-    eth1, altname tulle0 after ``rename``
+    tiXXXX                  created by tulle, and still on the host: its *waiting name*
+    tiXXXX0                 after Docker has moved it; tulle gave the waiting name as a temporary prefix
+    eth1, altname tiXXXX0   after ``rename``
 
 If Docker's interface on docker_gwbridge is already ``eth1``, ``borrowed_names`` frees that name first.
+
+An interface that Docker calls ``eth0`` needs no rename, but may get the altname ``tulle0`` (``add_altname``),
+its name on other tulle networks. Docker does not know that altname.
 """
 
 import errno
@@ -57,7 +60,7 @@ async def next_docker_name(container: Container) -> str:
         known = set()
         for link in list_links(inside):
             altname = inside.link(link.index).altname
-            if altname and not altname.startswith(DEFAULT_PREFIX):  # a renamed tulle interface
+            if altname and not altname.startswith(DEFAULT_PREFIX):  # from ``rename``, not ``add_altname``
                 known.add(altname)
             else:
                 known.add(borrowed_names.lent_name(link) or link.name)
@@ -120,6 +123,7 @@ async def release(endpoint: Endpoint) -> None:
         veth = find_link(host, endpoint.veth)
         if veth is not None and veth.peer_namespace is not None:
             name = inside.link(veth.peer).altname
+            # An altname that begins with the waiting name is Docker's own choice, by which it finds the link.
             if name and not name.startswith(waiting_name(endpoint.veth)):
                 inside.send([netlink.delete_altname(veth.peer, name)])
         borrowed_names.give_back(host, inside, endpoint.veth)

@@ -14,6 +14,13 @@ While no daemon runs, the kernel refuses queries. The host's processes then ask 
 replies NXDOMAIN for containers' names. To bridge a restart, the first refusal begins a *grace period*, in
 which NXDOMAIN replies to this host are dropped, so that the clients retry. Names that the other server knows
 are not delayed.
+
+The chain "dns" handles each packet to or from port 53 in this order:
+
+1. A reply is dropped if it is an NXDOMAIN in the grace period. Any other reply leaves the chain.
+2. A query to one of tulle's addresses gets the private port.
+3. If no daemon listens there, the query gets port 53 back. This step needs ``nft_socket``.
+4. A UDP query to ``FOR_HOST`` that has port 53 now will be refused, so the first begins the grace period.
 """
 
 import asyncio
@@ -102,9 +109,9 @@ class ResolverPort:
     async def leave(self) -> None:
         """Prepare for the daemon's stop.
 
-        Normally the rules stay, for the grace period and for the sockets that systemd keeps. If the kernel
-        lacks ``nft_socket``, they are removed, because clients would not recognize the kernel's refusals (see
-        ``_rules``).
+        Normally the rules stay: they provide the grace period, and systemd may keep the sockets open, in
+        which queries then wait for the next daemon. If the kernel lacks ``nft_socket``, the rules are
+        removed, because clients would not recognize the kernel's refusals (see ``_rules``).
         """
         if self._private_ports and not await asyncio.to_thread(nft.can_find_sockets):
             self._private_ports = {}
@@ -143,6 +150,7 @@ def rules(private_ports: PrivatePorts, checks_socket: bool) -> Iterator[nft.Rule
         return
     for end in ("dport", "sport"):
         yield "delivered", f"DNS by its {end}", [match(field("th", end), _DNS), goto("dns")]
+    # A reply has the source port 53, which the set contains only during the grace period.
     is_reply_in_grace_period = match(field("udp", "sport"), f"@{_GRACE.name}")
     yield "dns", "ask again", [is_reply_in_grace_period, _IS_NXDOMAIN, DROP]
     yield "dns", "other replies", [_NO_QUERY, RETURN]
@@ -165,7 +173,8 @@ def _rules(address: str, private_port: int, checks_socket: bool) -> Iterator[nft
     to_server, from_server = (match(field("ip", end), address) for end in ("daddr", "saddr"))
     for protocol in ("udp", "tcp"):
         source, destination = field(protocol, "sport"), field(protocol, "dport")
-        query, rewritten = ([to_server, match(destination, port)] for port in (_DNS, private_port))
+        query = [to_server, match(destination, _DNS)]
+        rewritten = [to_server, match(destination, private_port)]
         yield from _rewrite("to the private port", query, protocol, private_port)
         if checks_socket:
             yield "dns", "the daemon listens", [*rewritten, HAS_SOCKET, RETURN]

@@ -3,6 +3,9 @@
 The host sends a ``Renewal`` to a permanent host, which responds with a signed ``Grant``. Each renewal
 includes the host's signed description, which says among other things whether it is leaving (``gone``).
 
+The sponsors gossip the host's *entry* in the membership (``EphemeralHost``). Its ``lease`` has the terms,
+such as the length. This host computes the end of the current lease itself, in ``expires_at``.
+
 Once the lease has run out, other hosts may reuse this host's addresses. So the kernel gets a deadline, the
 fence, at which it cuts the containers off even without the daemon. The fence is *closed* if they are cut off
 already.
@@ -64,7 +67,7 @@ class Holder:
         """When to send the next renewal; -inf: now; inf: not before ``peers_changed``."""
         self._open_requests: deque[_Request] = deque(maxlen=_MAX_OPEN)
         """The renewals that await a grant."""
-        self._grantor_turn = 0  # the index of the next grantor to ask
+        self._grantor_turn = 0  # the index of the next grantor to ask; each request advances it
         self._description: Statement | None = None  # as last signed
         self._admissions = members.gatekeeper.admissions
         """How often this host had been admitted at the last ``update``. A new admission voids the lease."""
@@ -101,7 +104,7 @@ class Holder:
         if not self.has_lease and any(fixed_addresses(self._ipam)):  # see ``_closed_until``
             self._closed_until = now.mono + ADVERTISEMENT_WAIT
         self._open_requests.clear()
-        self._grantor_turn -= 1  # ask the same host again next time
+        self._grantor_turn -= 1  # back to the host that was asked last, so that it is asked again next time
         self._renew_at = request.sent_at + min(host.lease.seconds / RENEWALS, MAX_INTERVAL)
         # Counted from the request, so that the lease does not end later here than at the grantor.
         self.expires_at = request.sent_at + host.lease.seconds
@@ -131,7 +134,7 @@ class Holder:
                 self._send_renewal(signed, host, reachable, now)
         if self._closed_until is not None and now.mono >= self._closed_until:
             self._closed_until = None
-        self._ipam.pending.set_lease(self.expires_at, now)
+        self._ipam.pending.set_lease(self.expires_at, now)  # IPAM allocates addresses only until then
         return self._fence_events(description.gone)
 
     def next_deadline(self) -> float:
@@ -171,7 +174,8 @@ class Holder:
         Sponsors come first, because any other host would need an extra statement to publish the description.
         Sorting by the XOR of both peer IDs spreads the ephemeral hosts over the grantors.
         """
-        members, keys = self._members, self._members.view.keys
+        members = self._members
+        keys = members.view.keys  # the host key of each permanent host, by peer ID
         grantors = sorted(
             (name for name in keys if name in reachable and members.published(name, GRANTS_LEASES)),
             key=lambda name: (keys[name] not in host.sponsors, name ^ self._me),
@@ -180,7 +184,8 @@ class Holder:
         if grantors:
             grantor = grantors[self._grantor_turn % len(grantors)]
             self._grantor_turn += 1
-            blocks = self._ipam.ring.digests_by_owner.get(self._me, b"")  # a digest of our address ranges
+            # A digest of our address ranges, which the grantor compares with its own ring.
+            blocks = self._ipam.ring.digests_by_owner.get(self._me, b"")
             renewal = Renewal(members.rng.randbytes(NONCE_SIZE), blocks, description)
             self._open_requests.append(_Request(renewal, keys[grantor], now.mono))
             self._outbox.append(Unicast(grantor, encode(renewal)))
@@ -189,7 +194,8 @@ class Holder:
         """The new fence if it has changed, with a log line if it opens or closes.
 
         Even with a lease, the host stays fenced while a container has an address that may be in use
-        elsewhere.
+        elsewhere: another peer owns it in the ring (``uses_foreign_addresses``), or it is outside the ring
+        and another host uses it (``taken_addresses``).
         """
         is_current = self.has_lease and self._closed_until is None
         may_open = is_current and not self._ipam.uses_foreign_addresses and not self.taken_addresses()

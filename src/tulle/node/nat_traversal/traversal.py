@@ -31,7 +31,8 @@ class RendezvousStep(Enum):
     ``OFFERED``: the initiator waits for the answer. ``ANSWERED``: the other end waits for the "go".
     ``STARTING``: the exchange is complete, and the attempt is about to start.
 
-    ``CHECKING``: the exchange is complete, and the attempt starts only if the current path fails.
+    ``CHECKING``: a "go" has arrived while the current path works. It may be a replay, so that path is probed,
+    and the attempt starts only if the probe fails. After a real "go", the initiator has closed the path.
     """
 
     NONE = auto()
@@ -51,10 +52,10 @@ class Path(StrEnum):
 
 
 class Agreed(msgspec.Struct, frozen=True):
-    """The result of the message exchange: the keys, and the peer's possible addresses."""
+    """The result of the message exchange."""
 
-    path: NativePath
-    endpoints: tuple[UdpAddress, ...]
+    path: NativePath  # the keys and datagram indexes with which the sleeve opens the path
+    endpoints: tuple[UdpAddress, ...]  # the peer's possible addresses
 
 
 class TraversalView(msgspec.Struct, frozen=True):
@@ -86,12 +87,13 @@ class Traversal:
     private: bytes = field(default=b"", repr=False)  # our private key for that exchange
     sent_at: float = -math.inf  # when we last sent a message to the peer
     earliest_retry: float = -math.inf  # ``retry_soon`` sets ``due`` no earlier than this
-    offer_accepted_at: float = -math.inf
+    offer_accepted_at: float = -math.inf  # further offers are ignored for ``PAUSE_SECONDS``
     works_since: float = math.inf  # when the path became WORKING
-    agreed: Agreed | None = None
+    agreed: Agreed | None = None  # the result of the current exchange, once it is known
     local: frozenset[UdpAddress] = frozenset()  # the peer's addresses in its own LAN
     reachable: bool = True  # over the mesh
-    has_pending_link: bool = False  # when the first offer was scheduled, a link existed but passed no frames
+    # The first offer got a longer delay, because a link existed that passed no frames and might recover.
+    has_pending_link: bool = False
     waits_for_room: bool = False  # the limit of direct paths was reached when its turn came
     last_frame_at: float = -math.inf  # when frames last went to the peer, directly or over a relay
     tries: int = 0  # the number of exchanges, for the status

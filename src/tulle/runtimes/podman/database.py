@@ -76,7 +76,8 @@ class Config(msgspec.Struct, frozen=True):
     """The immutable configuration of a container.
 
     ``is_infra``: it is the infra container of its ``pod``, and has the pod's network. ``network_of``: the ID
-    of the container whose network namespace it uses; "" if it has its own.
+    of the container whose network namespace it uses; "" if it has its own. ``init_type`` is "" unless it is
+    an init container of its pod.
     """
 
     id: str = ""
@@ -189,17 +190,17 @@ class Database:
 
     def config(self, container_id: str) -> Config | None:
         """None if there is no such container."""
-        text = self._value("ContainerConfig", container_id, b"ctr", b"config")
+        text = self._value("ContainerConfig", container_id, bucket=b"ctr", field=b"config")
         return None if text is None else msgspec.json.decode(text, type=Config)
 
     def state(self, container_id: str) -> State | None:
         """None if there is no such container."""
-        text = self._value("ContainerState", container_id, b"ctr", b"state")
+        text = self._value("ContainerState", container_id, bucket=b"ctr", field=b"state")
         return None if text is None else msgspec.json.decode(text, type=State)
 
     def volume(self, name: str) -> VolumeConfig | None:
         """None if there is no such volume."""
-        text = self._value("VolumeConfig", name, b"vol", b"config", column="Name")
+        text = self._value("VolumeConfig", name, bucket=b"vol", field=b"config", column="Name")
         return None if text is None else msgspec.json.decode(text, type=VolumeConfig)
 
     def networks_of(self, container_id: str) -> Networks | None:
@@ -213,7 +214,7 @@ class Database:
         return None
 
     def pod_labels(self, pod_id: str) -> dict[str, str]:
-        text = self._value("PodConfig", pod_id, b"pod", b"config")
+        text = self._value("PodConfig", pod_id, bucket=b"pod", field=b"config")
         if text is None:
             raise FileNotFoundError(f"the pod {pod_id[:12]} is not in {self.storage.graph_root}")
         return msgspec.json.decode(text, type=_Pod).labels or {}
@@ -242,8 +243,10 @@ class Database:
         found: list[tuple[str, str]] = []
 
         def note(pairs: list[tuple[str, object]]) -> None:
+            """The parser calls this for each JSON object. A null counts as an empty string."""
             found.extend((key, value or "") for key, value in pairs if isinstance(value, str | None))
 
+        # The configuration's file name is "=" and the image's digest in Base64.
         name = b64encode(f"sha256:{image_id}".encode()).decode()
         for store in self.storage.images:
             for file in store.glob(f"*-images/{image_id}/={name}"):
@@ -274,8 +277,9 @@ class Database:
 
 def _sqlite_networks(config: bytes) -> Networks:
     stored = msgspec.json.decode(config, type=_Networks)
-    by_name = {options.name: options for options in stored.ordered_networks or ()} or stored.new_networks
-    return {name: options.aliases or [] for name, options in (by_name or {}).items()}
+    if stored.ordered_networks:
+        return {options.name: options.aliases or [] for options in stored.ordered_networks}
+    return {name: options.aliases or [] for name, options in (stored.new_networks or {}).items()}
 
 
 def _bolt_networks(items: dict[bytes, bytes]) -> Networks:

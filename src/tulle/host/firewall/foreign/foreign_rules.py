@@ -47,7 +47,8 @@ class Verdict(StrEnum):
     """What a rule does with a matching packet.
 
     ``DROP`` includes rejects. ``NONE``: the rule has another action, or none. In one of tulle's own rules,
-    ``NONE`` always means that the rule sets the mark ``AWAITS_ROUTING``.
+    ``NONE`` always means that the rule sets the packet mark ``marks.AWAITS_ROUTING``, which gets a published
+    port's packets through the other firewall's reverse-path check.
     """
 
     ACCEPT = auto()
@@ -253,13 +254,13 @@ class ForeignTable:
     def dropping_rule(self, chain: str, packet: Packet, accepts: frozenset[Place]) -> Place | None:
         """The rule that certainly drops these packets, or None.
 
-        ``accepts``: the places that count as accepting the packets, because tulle's accept rule comes first.
+        ``accepts``: the places before which tulle has its own accept rule. A rule there counts as accepting.
         """
         result = self._evaluate(chain, packet, accepts)
         return result if isinstance(result, Place) else None
 
     def drops(self, base: BaseChain, packet: Packet) -> bool:
-        """Whether a rule or the chain's policy certainly drops these packets, apart from tulle's rules."""
+        """Whether a rule or the chain's policy certainly drops these packets. tulle's rules are ignored."""
         result = self._evaluate(base.name, packet, frozenset())
         return isinstance(result, Place) or (base.has_drop_policy and result is Verdict.RETURN)
 
@@ -277,6 +278,7 @@ class ForeignTable:
             place, matches = Place(chain, position), rule.matches(packet)
             if matches is False:
                 continue
+            # What happens to the packets that match: the called chain's result, or the rule's own verdict.
             result = self._evaluate(rule.target, packet, accepts) if rule.target else rule.verdict
             if result is Verdict.ACCEPT or place in accepts:
                 return Verdict.ACCEPT
@@ -286,6 +288,7 @@ class ForeignTable:
                 may_return = True  # a return, or the end of a goto's chain
             if matches is None or result in (Verdict.LOG, Verdict.NONE):
                 continue  # the packets, or some of them, go on to the next rule
+            # Only drops are left, and the rule matches all the packets.
             if may_return:  # the packets may have left the chain by now, so no drop is certain
                 break
             if not isinstance(result, Place):  # this rule itself drops

@@ -4,8 +4,9 @@ Its unix sockets get the owner and mode of Docker's socket, so the same users ca
 TCP only if it knows which clients to admit: from its own TLS options, or from the TLS options of the
 running dockerd (``ServerTls.follow_engine``).
 
-``Handler`` forwards each request to Docker, and makes new containers wait at the ``StartGate`` on each start.
-The gate calls ``_attach``, and then lets the container's command run.
+``Handler`` forwards each request to Docker, and gives new containers a wait helper as their first process.
+On each start, the helper connects to the ``StartGate``. The gate calls ``_attach``, and then lets the
+container's command run.
 """
 
 import asyncio
@@ -18,6 +19,7 @@ from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
+from typing import NamedTuple
 
 from tulle.api.listen import ListenAddress, TcpAddress, UnixAddress
 from tulle.api.sockets import accept_connections, keep_socket_file, listen, remove_socket
@@ -43,7 +45,15 @@ _RESTART = "remove the cause, and run `systemctl restart tulle`"
 MAX_CLIENTS = 1024
 
 
+class _Listener(NamedTuple):
+    sock: socket.socket
+    inode: int  # of its socket file; 0 for TCP
+    accepting: asyncio.Task[None]  # accepts its clients
+
+
 class Proxy:
+    """The daemon calls ``on_event`` and ``on_resync`` with what Docker reports."""
+
     def __init__(
         self,
         daemon: DaemonApi,
@@ -62,8 +72,7 @@ class Proxy:
         self._changing_tcp = asyncio.Lock()
         self._gate = StartGate(Path(joining.directory), self._attach)
         self._handler = Handler(daemon, engine, self._gate, joining, self._connect_to_engine)
-        self._listeners: dict[ListenAddress, tuple[socket.socket, int, asyncio.Task[None]]] = {}
-        """Each socket with the inode of its file, and the task that accepts its clients."""
+        self._listeners: dict[ListenAddress, _Listener] = {}
         self._tasks = Tasks()
         self._limit = ClientLimit(MAX_CLIENTS)
 
@@ -94,10 +103,10 @@ class Proxy:
         """Close all sockets and connections."""
         self._daemon.proxy_addresses = ()
         await self._tasks.stop()
-        for address, (listener, inode, _) in self._listeners.items():
-            listener.close()
+        for address, listener in self._listeners.items():
+            listener.sock.close()
             if isinstance(address, UnixAddress):
-                remove_socket(address.path, inode)
+                remove_socket(address.path, listener.inode)
         self._listeners.clear()
         await self._gate.stop()
 
@@ -116,11 +125,12 @@ class Proxy:
 
     async def _reconcile_tcp(self, tls: ServerTls) -> None:
         """Listen on TCP if the TLS settings for this engine are known, and stop listening otherwise."""
+        # ``effect`` and ``remedy`` describe a failure of the step that follows them.
         effect, remedy = "the Docker API proxy cannot copy the engine's TLS settings", GIVE_TLS
         async with self._changing_tcp:
             try:
                 await tls.follow_engine(self._engine.socket)
-                effect, remedy = "the Docker API proxy cannot open a socket", _RESTART  # if the rest fails
+                effect, remedy = "the Docker API proxy cannot open a socket", _RESTART
                 for address in self._tcp_addresses:
                     if address not in self._listeners:
                         self._open(address)
@@ -128,14 +138,14 @@ class Proxy:
                 for listening in self._listeners.keys() & self._tcp_addresses:
                     await self._close(listening)
                 code, effect = Code.DOCKER_SERVICE_FAILED, f"{effect}, so it does not listen on TCP"
-                if isinstance(error, Unverified):
+                if isinstance(error, Unverified):  # the settings would admit every client
                     code, effect = Code.LISTENER_CLOSED, "the Docker API proxy does not listen on TCP"
                 failures.report("proxy on TCP", code, effect, error, remedy)
             else:
                 failures.resolved("proxy on TCP")
 
     async def _read_userns_remap(self) -> None:
-        """Find out whether the engine has `--userns-remap` now."""
+        """Find out whether the engine has `--userns-remap` now, which limits how containers are set up."""
         try:
             own_users = await self._engine.remaps_users()
         except UserError as error:
@@ -168,14 +178,14 @@ class Proxy:
             self._tasks.spawn(self._serve(address, connection))
 
         accepting = accept_connections(listener, welcome, "clients of the Docker API proxy")
-        self._listeners[address] = listener, inode, self._tasks.spawn(accepting)
+        self._listeners[address] = _Listener(listener, inode, self._tasks.spawn(accepting))
         return inode
 
     async def _close(self, address: ListenAddress) -> None:
-        listener, _, accepting = self._listeners[address]
-        accepting.cancel()
-        await asyncio.gather(accepting, return_exceptions=True)
-        listener.close()
+        listener = self._listeners[address]
+        listener.accepting.cancel()
+        await asyncio.gather(listener.accepting, return_exceptions=True)
+        listener.sock.close()
         del self._listeners[address]
 
     async def _open_again(self, address: UnixAddress) -> int:
@@ -189,7 +199,8 @@ class Proxy:
         client: Stream = PlainStream(connection)
         task = asyncio.current_task()
         assert task is not None
-        if not self._limit.enter(task, connection.fileno(), task.cancel):
+        # At the limit, a new client can displace another. Idle ones go first: see ``busy`` below.
+        if not self._limit.enter(task, connection.fileno(), drop=task.cancel):
             log.error("a client of the Docker API proxy is turned away: there are too many")
             client.close()
             return
@@ -241,11 +252,13 @@ class Proxy:
             inspected.config.env or (), inspected.host_config.network_mode, options.no_default_ipalloc
         )
         started_at = inspected.state.started_at.encode()
-        if wanted is None or self._memory.values.get(inspected.id) == started_at:
+        if wanted is None:  # the container's settings say not to attach it
+            return
+        if self._memory.values.get(inspected.id) == started_at:
             return
         await self._daemon.attach(
             AttachRequest(
-                container=ContainerRef(inspected.id, "", None),
+                container=ContainerRef(inspected.id, netns_path="", hostname=None),
                 addresses=wanted,
                 without_dns=options.without_dns,
                 rewrite_hosts=not options.no_rewrite_hosts,

@@ -2,11 +2,11 @@
 
 Compose 2.19 to 2.29 look up the ID of an ``external`` network, and create its containers with that ID instead
 of the name (``resolveExternalNetwork`` in its pkg/compose/create.go). Debian 13 has such a version. These
-containers start only on that Docker network, so ``start_delay`` comes too late to replace it.
+containers start only on that Docker network, so replacing it at their start (``start_delay``) is too late.
 
 A file lease on Compose's executable makes the next ``docker compose`` command wait before it runs. The kernel
 grants the lease only while no process runs that file, so no Compose command is in progress while tulle has
-it. Compose 2.30 is older than Docker 28, so only earlier engines get this delay.
+it. Only engines before Docker 28 get this delay: Compose 2.30, which does not need it, is older than 28.
 """
 
 import asyncio
@@ -35,6 +35,8 @@ RETRY_DELAY = 1.0
 
 class ComposeDelay:
     """Between ``begin`` and ``end``, each Compose command waits until ``before_compose`` has returned.
+
+    ``ipam_change`` keeps the delay on while a network waits to be replaced.
 
     The owner must call ``serve_waiting`` when the process gets ``file_leases.SIGNAL``.
     """
@@ -65,6 +67,7 @@ class ComposeDelay:
             self._serving.spawn(self._serve())
 
     def _lease_executables(self) -> None:
+        """Take the missing leases. This repeats until ``end``, because each served command releases them."""
         if self._retry is not None:
             self._retry.cancel()
         self._retry = asyncio.get_running_loop().call_later(RETRY_DELAY, self._lease_executables)

@@ -1,6 +1,7 @@
 """Finds out what a Docker network is in the cluster, after tulle has lost its record.
 
-Without a record, the scope is UNKNOWN: it is reported, and no container joins it. A guess could put
+A record's ``scope`` says whether the network is shared, or the copy of an isolated network. A lost record is
+replaced by one with the scope UNKNOWN: the network is reported, and no container joins it. A guess could put
 containers on the shared network, or make a second network with the name of a cluster network.
 
 A *part* of the shared network is a Docker network whose containers are on the shared network.
@@ -18,6 +19,8 @@ first row that applies decides:
 6   There are other hosts, from which its definition may have come         unknown
 7   This host is alone                                                     published again
 === ====================================================================== ============================
+
+To *publish* a network is to create the cluster's network from Docker's description.
 
 Row 2 does not apply to the default network, which every host has. Row 1 also applies to networks that are
 recorded as shared, because a copy with a subnet inside the shared range can have such a record.
@@ -72,7 +75,7 @@ class NetworkRecovery:
         """Versions up to 0.12 took an unknown network for a part of the shared network.
 
         A real part has Docker's IPAM driver only if it is older than isolated networks. Such a part also
-        lacks ``eth_names``, and its subnet is in the shared range.
+        lacks the setting ``eth_names`` (interfaces named ``ethN``), and its subnet is in the shared range.
         """
         may_be_old_part = not record.eth_names and self._ipam.covers(record.subnet)
         return record.scope is Scope.SHARED and not record.own_ipam and not may_be_old_part
@@ -80,8 +83,9 @@ class NetworkRecovery:
     async def recover(self, engine_networks: Mapping[str, ListedNetwork], status: NetworkStatus) -> None:
         """One pass over the networks that the engine lists, by Docker ID."""
         unknown = self._records.unknown()
+        # ``LEARNING_TIME`` starts again whenever this host reaches none of the other hosts that it knows.
         can_learn = bool(unknown) and not self._networks.is_cut_off()
-        learned = self._learning.expired(unknown if can_learn else ())  # past ``LEARNING_TIME``
+        waited_enough = self._learning.expired(unknown if can_learn else ())
         for listed in engine_networks.values():
             record = self._records.find(listed.id)
             if record is None or record.scope not in (Scope.UNKNOWN, Scope.SHARED):
@@ -89,15 +93,18 @@ class NetworkRecovery:
             if (network := self._best_candidate(listed, record)) is not None:  # row 1
                 self._records.add(self._links.linked(record, network))
             elif record.scope is Scope.UNKNOWN:
-                decide = partial(self._decide_alone, listed, record, listed.id in learned)
-                await status.attempt(
-                    listed.id, decide, partial(unusable_network, listed.name, remedy=_REMEDY)
+                await status.attempt(  # reports a failure as a problem, and backs off
+                    listed.id,
+                    work=partial(self._decide_without_fit, listed, record, listed.id in waited_enough),
+                    describe=partial(unusable_network, listed.name, remedy=_REMEDY),
                 )
 
-    async def _decide_alone(self, listed: ListedNetwork, record: NetworkRecord, has_learned: bool) -> None:
+    async def _decide_without_fit(
+        self, listed: ListedNetwork, record: NetworkRecord, has_waited: bool
+    ) -> None:
         """Rows 2 to 7, for a network that no candidate fits. Raises UserError while it stays unknown."""
         has_candidate = self._networks.channel.find(listed.name) is not None
-        if not (has_learned or has_candidate or listed.name == self._driver):  # row 2
+        if not (has_waited or has_candidate or listed.name == self._driver):  # row 2
             raise UserError("its record was lost, and no other host has reported it yet")
         if self._may_be_shared(listed, record):  # row 3
             self._records.add(msgspec.structs.replace(record, isolated=None))  # its scope becomes SHARED
@@ -105,7 +112,7 @@ class NetworkRecovery:
             raise UserError("its record was lost, and on other hosts it is not internal, or not default-deny")
         elif not record.own_ipam:  # row 5
             self._publisher.publish_listed(listed)
-        elif self._networks.creation_lock.others():  # row 6
+        elif self._networks.creation_lock.others():  # row 6; this includes unreachable permanent hosts
             raise UserError("its record was lost, and no other host has it")
         else:  # row 7
             self._publisher.publish_lost(listed)
@@ -117,6 +124,7 @@ class NetworkRecovery:
         """
         if record.scope is Scope.SHARED and not record.own_ipam:  # older than isolated networks
             return None
+        # The copy of ``shop`` is called ``shop.tulle`` if the engine has another network ``shop``.
         names = listed.name, listed.name.removesuffix(f".{self._driver}")
         may_be_shared = self._may_be_shared(listed, record)
         candidates = [
@@ -150,7 +158,7 @@ def _fits(candidate: Network, listed: ListedNetwork, record: NetworkRecord, may_
     is_less_strict = (listed.is_default_deny and not candidate.closed) or (
         listed.internal and not candidate.internal
     )
-    if is_less_strict or candidate.engine == SWARM_ENGINE:
+    if is_less_strict or candidate.engine == SWARM_ENGINE:  # tulle makes no copies of a swarm's network
         return False
     is_marked = _has_copy_marks(listed.labels, listed.is_default_deny)
     lacks_marks = _has_copy_marks(candidate.labels, candidate.closed) and not is_marked
