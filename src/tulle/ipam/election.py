@@ -20,9 +20,16 @@ attempt.
 Our vote is stored with our uid before it is sent, so a restarted daemon continues as the same Paxos acceptor.
 No vote counts twice, and no promise is forgotten as long as the disk works.
 
-In the code, ``elector.voters`` are the named peers that were found so far, or ``ALL_PEERS``. The allocator
-calls ``start`` repeatedly while it needs a ring, ``asked`` when another peer needs one, and ``merge`` for
-received votes. Each returns the ``Step`` to carry out.
+``Election`` expresses these rules in three fields of its ``elector``:
+
+    Situation                     voters                   waits_for_voters   quorum
+    ``consensus=N``               ``ALL_PEERS``            (no effect)        a majority of N
+    at first                      the named peers found    True               all named peers and us
+    after ``ALL_VOTES_TIMEOUT``   the named peers found    False              a majority of those
+    named peers are observers     ``ALL_PEERS``            (no effect)        as large as that majority
+
+The allocator calls ``start`` repeatedly while it needs a ring, ``asked`` when another peer needs one, and
+``merge`` for received votes. Each returns the ``Step`` to carry out.
 """
 
 from collections.abc import Mapping, Set
@@ -72,11 +79,11 @@ class Election:
         self, config: IpamConfig, rng: Random, vote: tuple[NodeId, Vote] | None, may_vote: bool
     ) -> None:
         """``vote``: the stored state of our acceptor. With ``may_vote`` False this peer is an observer."""
-        node, own = vote if vote is not None else (NodeId(config.peer, config.uid), None)
+        node, own_vote = vote if vote is not None else (NodeId(config.peer, config.uid), None)
         # The N of ``consensus=N``. Without it, the quorum is 1 until ``expect_voters`` is called.
         size = config.bootstrap.quorum_of if isinstance(config.bootstrap, Consensus) else None
         self.can_vote = may_vote and not isinstance(config.bootstrap, Observer)
-        self.elector = Elector(node, quorum=_majority_of(size or 1), own=own)
+        self.elector = Elector(node, quorum=_majority_of(size or 1), own=own_vote)
         self.elector.voters = frozenset() if size is None else ALL_PEERS
         self.started = False  # whether this peer has needed a ring, proposed one, or withheld a vote
         self._rng = rng
@@ -113,6 +120,7 @@ class Election:
         self._update_quorum()
         if (self.elector.quorum, self.elector.voters) == before:
             return False
+        # Other votes are needed now, so the attempts start over.
         self._next_attempt, self._attempts, self._unanswered_proposals = 0.0, 0, 0
         return self.started
 
@@ -167,10 +175,15 @@ class Election:
     def asked(self, now: Instant, reachable: Set[PeerName]) -> Step:
         """Another peer needs a ring: propose if it is our turn."""
         self._end_wait_if_due(now)
-        return self._attempt(now, reachable) or NOTHING
+        attempt = self._attempt(now, reachable)
+        return NOTHING if attempt is None else attempt
 
     def _attempt(self, now: Instant, reachable: Set[PeerName]) -> Step | None:
-        """A proposal, or ``NOTHING`` if it is too early for one. None if other peers have to propose."""
+        """Propose if it is time to, and our turn.
+
+        Returns the proposal, ``NOTHING`` if the last attempt was too recent, or None if it is time but other
+        peers have to propose.
+        """
         if now.mono < self._next_attempt:
             return NOTHING
         self._next_attempt = now.mono + REPEAT * (1 + self._rng.random() / 2)

@@ -9,7 +9,8 @@ single addresses in the piece. Instead, the owner lends it only a small block in
 the whole piece then, so no other host can allocate its shares. The ephemeral host may allocate them as long
 as it has that block.
 
-The ring does not record that a block stands for a piece. So a restarted daemon asks for other pieces.
+The ring does not record that a block stands for a piece. So the owner says that in a ``PieceGrant``, which
+the borrower keeps only in memory. A restarted daemon asks for other pieces.
 """
 
 import math
@@ -71,11 +72,11 @@ class LentPieces:
 
     def lend(self, piece: Range, to: PeerName, now: Instant) -> None:
         """On a permanent host: answer a request for a piece, by lending a block in it or by refusing."""
-        if not self._messages.may_lend(to, now):
-            return
+        if not self._messages.may_lend(to, now):  # we do not know its lease, or our ring may be outdated
+            return  # no denial, so it asks again after its timeout
         block = self._block_of(piece)
         is_lent = block is not None and self._owned.lend_block(block, to)
-        self._messages.respond(piece, block if is_lent else None, to, now)
+        self._messages.respond(piece, block if is_lent else None, to, now)  # sends our ring, and any denial
         if is_lent:
             self._messages.send(to, weave.PieceGrant(piece), now)
 
@@ -85,8 +86,10 @@ class LentPieces:
         This host must own the whole piece, and must not use any of its shares.
         """
         owned = self._owned
+        if piece.size <= 2:  # as in a subnet, containers cannot have the first and the last address
+            return None
         # A share that is kept for a container's return is marked by reserving its piece's first address.
-        if piece.size <= 2 or piece.start in owned.reserved:
+        if piece.start in owned.reserved:
             return None
         if subtract([piece], owned.ring.owned_ranges(owned.me)):  # not all ours
             return None
@@ -95,5 +98,6 @@ class LentPieces:
         held = (interface for ident in holders for interface in owned.allocations.of(ident))
         if any(network_range(interface.network) == piece for interface in held):
             return None
-        run = next(owned.lendable_runs(Range(piece.start + 1, piece.end - 1)), None)
+        usable = Range(piece.start + 1, piece.end - 1)
+        run = next(owned.lendable_runs(usable), None)  # the lowest consecutive free addresses
         return None if run is None else Range(run.start, min(run.end, run.start + MAX_BLOCK))

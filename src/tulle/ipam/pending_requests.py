@@ -1,8 +1,9 @@
 """Chooses the address for each request, and queues the requests that must wait until space is available.
 
-A request waits for the IPAM bootstrap, for ``startup_grace``, or for space from another peer. An allocation
-fails only when every owner has denied space, so it keeps waiting while an owner is unreachable. Allocating is
-idempotent: a holder that already has an address in the subnet gets that address again.
+A request waits for the IPAM bootstrap, for a peer to confirm the stored ring after a restart
+(``startup_grace``), or for space from another peer. An allocation fails only when every owner has denied
+space, so it keeps waiting while an owner is unreachable. Allocating is idempotent: a holder that already has
+an address in the subnet gets that address again.
 
 ``Allocate`` asks for any address of a subnet, ``AddressClaim`` for a given address, and ``Prime`` only waits
 for the ring. ``wanted`` is the range of addresses that would satisfy a request.
@@ -160,6 +161,7 @@ class PendingRequests:
         if holder is not None and holder != request.ident:
             self._journal.refuse(ticket, _taken(request, holder))
             return True
+        # No peer has to agree if the holder has the address already, or if it is outside the range.
         if holder is None and address in self._owned.allocation_range:
             if not self._ready(now):
                 return False
@@ -174,7 +176,11 @@ class PendingRequests:
         return True
 
     def _claim_elsewhere(self, ticket: int, request: AddressClaim, now: Instant) -> bool:
-        """Handle a claim of an address that another peer owns."""
+        """Handle a claim of an address that another peer owns, by asking that peer for it.
+
+        If the owner hands it over, a later retry of ``_claim`` succeeds. ``request.in_use``: the container
+        has had the address since before this daemon started.
+        """
         owner = self._owned.ring.owner(int(request.interface))
         if request.in_use and (self._owned.is_ephemeral or owner in self._directory.ephemeral.known):
             # The container would keep using the address even if the claim were refused. Assigning it records
@@ -182,12 +188,14 @@ class PendingRequests:
             return self._assign(ticket, request, request.interface)
         label = self._directory.label(owner)
         what = f"unable to claim {request.interface} for {request.ident}"
-        if not self._space_requests.request(request.wanted, self._owned.ring, now):  # the owner has denied it
+        is_denied = not self._space_requests.request(request.wanted, self._owned.ring, now)
+        if is_denied:
             problem = f"it is in use, and owned by other peer {label}"
             self._journal.refuse(ticket, UserError(f"{what}: {problem}", 409))
             return True
         if owner is None or owner in self._directory.reachable:
             return False  # wait for the owner's response
+        # The owner is unreachable.
         if request.inherited:  # another container here has had it until now, so it is free
             return self._assign(ticket, request, request.interface)
         if request.in_use or now.mono - self._arrived_at.get(ticket, now.mono) < OWNER_TIMEOUT:

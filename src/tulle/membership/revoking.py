@@ -19,6 +19,14 @@ suspect after the time that the user specifies (``since``), or else during the l
 Hosts are identified by their public keys: ``own`` is this host, and ``key`` the target. The ``slot`` of a
 statement is the host that it is about. A ``mark`` is a truncated key, and ``knew`` lists the revocations that
 a signer knew of. The *senior* of two hosts joined first, and has the lower ``rank``.
+
+A ``View`` of the members has these sets:
+
+    hosts            the known hosts, including former members
+    sets.members     the hosts that are not expelled, even if they have left or were removed
+    present          the ``sets.members`` that have not left, and were not removed
+    sets.in_force    the valid revocations
+    sets.standing    those, and the void revocations whose targets stay revoked
 """
 
 from collections.abc import Set
@@ -147,7 +155,9 @@ class Revoking:
         while True:
             drafts = [*own_admission, *_revocations(terms, stay, store.view, self._sets_after_undo)]
             after = _view_with(drafts, terms.own, store.statements, store.seniority)
-            removed_again = (stay & after.sets.members & store.view.present) - after.present
+            # These hosts are present now, and are not expelled. So only a removal can make them absent.
+            should_be_present = stay & after.sets.members & store.view.present
+            removed_again = should_be_present - after.present
             if terms.own in removed_again and not own_admission:
                 own_admission = [_own_admission(terms.own, store.statements, store.view)]
             elif removed_again - {terms.own}:
@@ -184,16 +194,17 @@ class Revoking:
         """Publish the revocation, also with the owner key if there is one. Raises UserError."""
         store, key, owner = self._store, self._key, self._owner
         revoker = store.sets.revoked.get(key)  # None unless the target is revoked already
-        # This host may repeat another host's revocation, until all members have confirmed that they have it.
+        # This host may repeat another host's revocation, as long as some members are ``outdated``: they have
+        # not confirmed that they have it.
         is_done = revoker == store.own.public or (revoker is not None and not store.view.outdated())
         changes_more = self._since is not None and (self.restored or self.excluded)
         adds_owner_key = owner is not None and revoker != owner.public
         if is_done and not changes_more and not adds_owner_key:
             raise UserError(f"{store.label(key)} is revoked already", 409)
-        earlier = {
+        revoked_by_us = {
             statement.slot for statement in store.of(REVOCATION) if statement.signer == store.own.public
         }
-        if len(earlier - {key}) >= MAX_EACH:
+        if len(revoked_by_us - {key}) >= MAX_EACH:
             raise UserError(
                 f"this host has revoked {MAX_EACH} hosts, and no more are possible: use another", 409
             )
@@ -224,13 +235,13 @@ def _undo_revocations(
     Two kinds are overruled: the target's revocations after ``since``, and the revocations with which a junior
     host has expelled this host. With the owner key, every host counts as junior.
     """
-    own, key, since, owner = terms
+    own, key, since, owner = terms.own, terms.key, terms.since, terms.owner
 
     def is_undone(revocation: Revoked, sets: MemberSets) -> bool:
         # For a revocation's id, ``joined`` is the time at which the revocation arrived here.
-        is_theirs = revocation.by == key and since is not None and seniority.joined(revocation.id) >= since
+        is_suspect = revocation.by == key and since is not None and seniority.joined(revocation.id) >= since
         is_outranked = owner is not None or seniority.rank(own) < seniority.rank(revocation.by)
-        return is_theirs or (is_outranked and _expels(revocation, own, sets))
+        return is_suspect or (is_outranked and _expels(revocation, own, sets))
 
     undone: set[Revoked] = set()
     if since is not None:  # the new revocation replaces an earlier revocation of the same host
@@ -262,9 +273,17 @@ def _has_expelled_us(
 
 
 def _with_new_key(removals: Set[StatementId], revoked: bytes, view: View) -> set[bytes]:
-    """The removed hosts whose peer ID now belongs to another key, so that they cannot be restored."""
+    """The removed hosts whose peer ID now belongs to another key, so that they cannot be restored.
+
+    A peer ID that the ``revoked`` host has taken is no obstacle, because that host is about to lose it.
+    """
+
+    def is_taken(key: bytes) -> bool:
+        current_key = view.keys.get(view.hosts[key].name)  # of the present member with that peer ID
+        return current_key not in (None, revoked, key)
+
     removed = {statement_id.slot for statement_id in removals} & view.hosts.keys()
-    return {key for key in removed if view.keys.get(view.hosts[key].name, key) not in (revoked, key)}
+    return set(filter(is_taken, removed))
 
 
 def _admissions(statements: Statements) -> list[_Admitted]:
@@ -290,12 +309,14 @@ def _reached_without(revoked: bytes, own: bytes, admitted: list[_Admitted]) -> s
     return reached
 
 
-def _spared(terms: Terms, dependents: Set[bytes], admitted: list[_Admitted], order: Seniority) -> Set[bytes]:
+def _spared(
+    terms: Terms, dependents: Set[bytes], admitted: list[_Admitted], seniority: Seniority
+) -> Set[bytes]:
     """The hosts that stay even if they are recent dependents. There are none if the user specifies a time."""
     if terms.since is not None:
         return frozenset()
     # If this host joined only through the target, all other hosts may seem to be the target's dependents.
-    if _is_admitted_only_by(terms, admitted, order):
+    if _is_admitted_only_by(terms, admitted, seniority):
         return dependents
     # A host often admits a newcomer that has another member's join token. So if the target's admission names
     # such a token, believe it, and count the admission as made by the token's creator.
@@ -377,6 +398,7 @@ def _ephemeral_revocations(own: bytes, after: View, store: StatementStore) -> li
     """
     members, expelled = after.sets.members, store.sets.members - after.sets.members
     leases = [lease for signed, lease in contents(store.statements, LEASE, Lease) if signed.signer in members]
+    # A ``TokenEnd`` that ``revokes`` names either one ephemeral host's key, or the join token of several.
     leased = {public for lease in leases for public in (lease.key, lease.token)}
     ends = contents(store.statements, TOKEN_END, TokenEnd)
     revoked = {end.public for signed, end in ends if end.revokes and signed.signer in expelled}

@@ -2,7 +2,7 @@
 
 A container's *view* (``visible.View``) describes its networks, and all else that decides its answers.
 Containers with equal views share one ``Resolver``. The methods that take a query find that resolver by
-``client``, the packed source address, and implement ``resolver.AnswersBeforeOthers``.
+``client``, the packed source address, and implement ``resolver.AnswersBeforeOthers``, which documents them.
 """
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -56,14 +56,17 @@ class NetworkAnswers:
     def set_views(self, isolated: Iterable[IPv4Network], clients: Mapping[IPv4Address, View]) -> None:
         """Set the subnets of all isolated networks, and the views of this host's containers by address."""
         subnets = frozenset(isolated)
-        if subnets is not self._isolated and subnets != self._isolated:  # comparing takes long
+        # The subnets are often the same object as before, which saves a slow comparison. Every resolver
+        # depends on them, so a change drops all resolvers.
+        if subnets is not self._isolated and subnets != self._isolated:
             self._isolated = subnets
             self._resolvers.clear()
             self._names = self._visible(View())
         before, self._default = self._default, self._resolver(View())
         if before is not self._default:
             self._view_changed(None)
-        without_views = dict.fromkeys(map(IPv4Address, self._by_client))  # resets the clients that are gone
+        # None for each known client, so that those that are no longer in ``clients`` lose their views.
+        without_views = dict.fromkeys(map(IPv4Address, self._by_client))
         self.update_views({**without_views, **clients})
 
     def update_views(self, clients: Mapping[IPv4Address, View | None]) -> None:
@@ -124,7 +127,10 @@ class NetworkAnswers:
         return resolver.is_external(query) and not self._lacks_view(client)
 
     def balanced(self) -> set[bytes]:
-        """The registered names, in wire form, for which clients have got several addresses."""
+        """The registered names, in wire form, for which clients have got several addresses.
+
+        A name is left out if the client's project defines it, and so hides other projects' containers.
+        """
         return {
             resolver.names.find(name).registered
             for resolver in self._resolvers.values()

@@ -74,7 +74,8 @@ class WireguardDirectPaths:
     def use_relay(self, peer: PeerName, short_id: ShortId, alias: UdpAddress, now: Instant) -> None:
         """Send to this peer through a kernel relay, which forwards what is sent to the endpoint ``alias``."""
         self.found(peer, short_id, alias, now)
-        self._paths[peer] = _not_found(short_id, now)  # ``found`` has only set the endpoint
+        # ``found`` was called only to open the path or set its endpoint: the sleeve does not reach the peer.
+        self._paths[peer] = _not_found(short_id, now)
 
     def check_now(self, peer: PeerName, now: Instant) -> None:
         """Probe the path, even if it is idle."""
@@ -131,6 +132,7 @@ class WireguardDirectPaths:
             self._transport.link_down(_link(peer), now)
 
     def _begin(self, peer: PeerName, path: _Path, endpoint: UdpAddress | None, now: Instant) -> None:
+        """Open a path, as a link of the transport. ``endpoint`` is None for an adopted tunnel."""
         ip, port = endpoint or ("", 0)
         uid = self._rng.getrandbits(64)
         neighbour = Neighbour(
@@ -141,10 +143,10 @@ class WireguardDirectPaths:
             local_ip="",
             conn_uid=uid,
             native=True,
-            secret=True,
-            outbound=endpoint is not None,
+            secret=True,  # frames must be encrypted
+            outbound=endpoint is not None,  # makes the transport use ``remote_ip`` and ``remote_port``
             remote_port=port,
-            translated=True,
+            translated=True,  # as behind NAT, so that the transport does not guess an endpoint otherwise
         )
         self._paths[peer] = path
         self._transport.link_up(neighbour, now)

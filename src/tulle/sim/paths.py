@@ -116,6 +116,7 @@ class Paths:
 
     @property
     def are_intact(self) -> bool:
+        # ``_no_datagrams`` is a subset of ``_no_tunnels``.
         is_blocked = self._groups or self._blocked or self._no_tunnels or self._no_streams
         return not (is_blocked or self._uplink_qualities or self._uplink_mtus)
 
@@ -153,7 +154,7 @@ class Paths:
         return size <= mtu
 
     def allows_streams(self, first: str, other: str) -> bool:
-        """Whether a TCP connection can work, if its segments are small enough."""
+        """Like ``streams_pass``, but ignores the MTU."""
         return self.both_ways(first, other) and frozenset((first, other)) not in self._no_streams
 
     def segments_pass(self, source: str, target: str) -> bool:
@@ -163,6 +164,7 @@ class Paths:
         return self.passes(source, target) and self.mtu(source, target) >= _MAX_SEGMENT
 
     def streams_pass(self, first: str, other: str) -> bool:
+        """Whether a TCP connection of the mesh works now: its segments pass in both directions."""
         return self.segments_pass(first, other) and self.segments_pass(other, first)
 
     def tunnels_pass(self, source: str, target: str) -> bool:
@@ -179,7 +181,7 @@ class Paths:
         delay = quality.latency
         if quality.spread:
             delay += quality.spread * self._rng.random()
-        pause = RETRANSMISSION
+        pause = RETRANSMISSION  # each loss adds a pause, which doubles; after five the data always arrives
         while quality.loss and self._rng.random() < quality.loss and pause < 5.0:
             delay += pause
             pause *= 2

@@ -169,8 +169,9 @@ def upgrade(session: Session, targets: tuple[str, ...], check: bool, force: bool
             except UserError as error:
                 results.failed(shell.name, error)
                 results.finish()
-                left = ", ".join(shell.name for shell in shells[number + 1 :])
-                raise UserError(f"{shell.name}: {error}{f'. Not upgraded: {left}' if left else ''}") from None
+                remaining = ", ".join(later.name for later in shells[number + 1 :])
+                not_upgraded = f". Not upgraded: {remaining}" if remaining else ""
+                raise UserError(f"{shell.name}: {error}{not_upgraded}") from None
             results.succeeded(shell.name, done._replace(text=done.text or f"has {package.version} already"))
     results.finish()
     return 0
@@ -184,10 +185,10 @@ def _connected(hosts: Sequence[str]) -> Generator[list[Shell]]:
     """
     from tulle.deploy.ssh import Caller, Failed, SshShell
 
-    caller = Caller.find()
+    caller = Caller.find()  # the user as whom ``ssh`` runs
     with ExitStack() as cleanup:
         directory = cleanup.enter_context(tempfile.TemporaryDirectory(prefix="tulle-"))
-        caller.own(directory)
+        caller.own(directory)  # it gets a control socket for each host
         shells: list[Shell] = []
         for number, host in enumerate(dict.fromkeys(hosts)):
             shell = SshShell(host, f"{directory}/{number}", caller)

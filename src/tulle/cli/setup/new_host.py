@@ -99,9 +99,11 @@ def _with_names(session: Session, shared: Mapping[str, str | None]) -> dict[str,
 
     Names that the user has set take precedence.
     """
-    own = current_options(service_settings.effective_variables() if service.manages(session) else os.environ)
-    options = {**names_for_domain(shared.get("dns_domain") or own.get("dns_domain")), **shared}
-    set_by_user = WEAVE_NAMES.keys() & own
+    variables = service_settings.effective_variables() if service.manages(session) else os.environ
+    configured = current_options(variables)  # the daemon gets these in any case
+    domain = shared.get("dns_domain") or configured.get("dns_domain")
+    options = {**names_for_domain(domain), **shared}
+    set_by_user = WEAVE_NAMES.keys() & configured
     options = {field: value for field, value in options.items() if field not in set_by_user}
     names = {field: str(options[field]) for field in options.keys() & WEAVE_NAMES.keys()}
     if names:  # the cleanup after a failure reads the bridge's name from the session
@@ -184,7 +186,7 @@ def _undone_on_failure(session: Session) -> Generator[None]:
     try:
         yield
     except BaseException:
-        if settings is not None:
+        if settings is not None:  # the service is used
             service.uninstall()  # first, so that the service cannot start without the password
             service_settings.restore_settings(settings)
         # Keep the files while a daemon still runs with them.

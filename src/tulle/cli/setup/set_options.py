@@ -37,9 +37,11 @@ _MOST_USED = (
     "published_addresses published_ports metrics_addr status_group nickname log_level cni no_cni unset"
     " as_json"
 )
+"""The fields of the options that the help of ``set`` explains, separated by spaces."""
 _FOR_SPECIAL_CASES = ("name", "resume", "no_pm_qos", "plugin_v2", "bridge", "interface", "ipalloc_init")
 """Options that only the help of ``daemon run`` lists."""
 _TLS = ("tls", "tlsverify", "tlscacert", "tlscert", "tlskey", "no_detect_tls")
+"""The options that decide whether the Docker API proxy verifies its clients."""
 _NOT_OPTIONS = {
     "password": "`tulle cluster encrypt` and `tulle cluster rotate` set the password",
     "invitation": "`tulle join --invitation TOKEN ADDRESS` uses a join token",
@@ -63,6 +65,7 @@ class _Set(Launch):
         return super().parse_args(ctx, words)
 
     def topics(self, fields: Iterable[str | None]) -> dict[str, str]:
+        """The sections of the help. There is only one, because ``format_options`` lists the rest."""
         return {"Most used options": _MOST_USED}
 
     def format_options(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
@@ -107,6 +110,7 @@ def set_options(personality: Personality) -> click.Command:
 
 
 def _set(ctx: click.Context, /, unset: tuple[str, ...], no_cni: bool, as_json: bool, **given: Any) -> None:
+    """Run the command. ``given`` has every daemon option by field: None, () or False if it was not typed."""
     from tulle.config.option_files import FILES
 
     session: Session = ctx.obj
@@ -121,13 +125,13 @@ def _set(ctx: click.Context, /, unset: tuple[str, ...], no_cni: bool, as_json: b
     for field, value in given.items():
         if value not in (None, (), False):
             changes[field] = "1" if value is True else normalized(field, value)
-    for field in changes.keys() & _NOT_OPTIONS.keys():
-        raise click.UsageError(_NOT_OPTIONS[field])
+    if refused := changes.keys() & _NOT_OPTIONS.keys():
+        raise click.UsageError(_NOT_OPTIONS[next(iter(refused))])
     if not changes:
         _show(as_json)
         return
     _check(changes)
-    service.adopt_settings(session)
+    service.adopt_settings(session)  # from here on, the session uses the service's socket and state directory
     outcome = apply_changes(session, changes)
     if outcome in (_Outcome.RESTARTED, _Outcome.FOR_NEXT_START):
         for field in sorted(changes.keys() & set(SHARED)):
@@ -175,15 +179,17 @@ def _check(changes: Mapping[str, Value | None]) -> None:
             **changes,
         }
         parsed = parse_options({field: value for field, value in options.items() if value is not None})
-        # An insecure listener may date from before an upgrade. It blocks only the changes that concern it.
-        for closed in closed_listeners(parsed):
-            related = _TLS if closed.flag == "proxy_listen" else ()
-            if not changes.keys().isdisjoint((closed.flag, "insecure_listeners", *related)):
-                raise closed
+        # The daemon keeps a listener closed if its clients would gain root access. Such an option may date
+        # from before an upgrade, so it blocks only the changes that concern that listener.
+        for listener_error in closed_listeners(parsed):
+            tls = _TLS if listener_error.flag == "proxy_listen" else ()
+            if changes.keys() & {listener_error.flag, "insecure_listeners", *tls}:
+                raise listener_error
     except FlagError as error:
         raise click.UsageError(str(error)) from None
     service.need_root("set")
-    for field, reason in unreadable_files(parsed, changes.keys() & set(FILES)).items():
+    if unreadable := unreadable_files(parsed, changes.keys() & set(FILES)):
+        field, reason = next(iter(unreadable.items()))
         raise click.UsageError(f"{_spelling(field)}: {reason}")
     if changes.get("docker_api") and not os.path.exists(str(parsed.docker_api)):
         note(f"note: {parsed.docker_api} does not exist; the daemon waits for Docker there")
@@ -202,8 +208,9 @@ def _changes_nothing(changes: Mapping[str, Value | None], variables: Mapping[str
     options = _options(variables)
     if changes.keys() & _unknown_options(variables).keys():
         return False  # the daemon reports the unknown option as a problem until it restarts
+    # Any other unknown option is not among these variables, so unsetting it has no effect.
     changes = {field: value for field, value in changes.items() if field in _FIELDS}
-    for field in changes.keys() & set(INHERITED):
+    for field in changes.keys() & set(INHERITED):  # the options whose default comes from the cluster
         was_set, will_be_set = field in options, changes[field] is not None
         if was_set != will_be_set:
             return False  # while unset, it has the cluster's value, which only the daemon knows
@@ -271,8 +278,10 @@ def _store_and_restart(session: Session, changes: Mapping[str, Value | None]) ->
     if not (is_starting or systemctl.is_active()):
         return _Outcome.UNCHANGED if is_stored else _Outcome.FOR_NEXT_START
     # Compare with the variables of the running daemon, because the file may have been edited since its start.
-    if not is_starting and _changes_nothing(changes, service_settings.variables_in_use(session) or before):
-        return _Outcome.UNCHANGED if is_stored else _Outcome.SAVED
+    if not is_starting:
+        in_use = service_settings.variables_in_use(session) or before  # ``before`` if they cannot be read
+        if _changes_nothing(changes, in_use):
+            return _Outcome.UNCHANGED if is_stored else _Outcome.SAVED
     _restart_or_restore(before)
     return _Outcome.RESTARTED
 

@@ -76,7 +76,10 @@ class ContainerRecords:
             self.refresh(container_id)
 
     def container_changed(self, container: ContainerInfo) -> None:
-        """A runtime has described or removed a container. A sidecar is part of its owner's record."""
+        """A runtime has described or removed a container.
+
+        A sidecar uses the network namespace of its owner (``network_of``), and is part of the owner's record.
+        """
         self.refresh(container.id)
         if container.network_of and (owner := self._inventory.network_owner(container)) is not None:
             self.refresh(owner.id)
@@ -96,19 +99,24 @@ class ContainerRecords:
             if not awaits_runtime:
                 self._store(container_id, self._without_runtime(container_id))
             return
-        if container.namespace:  # before Podman described it, it may have got a record under its namespace
+        # Only a connected Podman container has a ``namespace``. Before Podman described the container, that
+        # was its only id, so it may have a record under that id.
+        if container.namespace:
             self._store(container.namespace, None)
         record = self._describe(container, old)
-        if record.endpoints and container.state is RunState.UNKNOWN:
+        is_connected = bool(record.endpoints)
+        if is_connected and container.state is RunState.UNKNOWN:
             return  # its record and names stay until its runtime has described it
-        if record.endpoints and container.runs:
+        if is_connected and container.runs:
             record = self._complete(container, record)
             self._store(container_id, record)
             veths = (endpoint.veth for endpoint in self._inventory.endpoints_of(container))
+            # Invalid names are reported in `status` for as long as this veth exists.
             write_names(self._runner, record, veth=next(veths, ""))
         elif old is None or old.state is State.CREATED:  # it has never run on a tulle network
             created = structs.replace(record, state=State.CREATED, not_ready=None, endpoints=())
-            self._store(container_id, created if record.project and self._uses_tulle(container) else None)
+            needs_record = record.project and self._uses_tulle(container)
+            self._store(container_id, created if needs_record else None)
         elif self._was_disconnected(container, old):
             self._store(container_id, None)
         else:
@@ -130,7 +138,8 @@ class ContainerRecords:
 
     def _store(self, container_id: str, record: ContainerRecord | None) -> None:
         """Write a record to the gossip channel; None removes it. A rejected record is reported."""
-        work, generation = ("record", container_id), self._channel.generation
+        work = "record", container_id  # identifies a reported failure, so that a later success can end it
+        generation = self._channel.generation  # increases with every change
         try:
             if record is None:
                 self._channel.remove(container_id)
@@ -164,7 +173,7 @@ class ContainerRecords:
             runtime=container.runtime.value,
             project=labels.project,
             service=labels.service,
-            aliases=container.aliases if labels.project else None,
+            aliases=container.aliases if labels.project else None,  # recorded only in a project
             directory=labels.directory,
             is_one_off=labels.one_off,
             not_ready=container.not_ready,
@@ -208,11 +217,12 @@ class ContainerRecords:
         if was_killed:
             holder = ""  # it must not have DNS records
         domain = containers.domain_of(endpoint.network)
-        registered = [
+        registered = [  # the holder's names with their addresses, without IDs and names for internal use
             (name, at)
             for name, at in containers.names.records_of(holder)
             if decode_name(name)[1] is Kind.NAME
         ]
+        # Addresses with the same names share one record.
         addresses_by_names: dict[tuple[str, ...], list[str]] = {}
         for address in (interface.ip for interface in endpoint.addresses):
             names = {relative_name(name, domain) for name, at in registered if at == address}
@@ -275,6 +285,7 @@ def _stopped(container: ContainerInfo, record: ContainerRecord, old: ContainerRe
 
     The other fields come from the new ``record``, or from ``old`` while the container's labels are uncertain.
     """
+    # Without a holder, an endpoint has no DNS records.
     endpoints = tuple(structs.replace(endpoint, holder="") for endpoint in old.endpoints)
     described = record if container.labels.decided else structs.replace(old, is_second_copy=False)
     return structs.replace(described, state=State.STOPPED, not_ready=None, endpoints=endpoints)

@@ -28,7 +28,8 @@ from tulle.mesh.peer_addresses import parse_ip_address
 
 
 def api_server(daemon: Daemon, options: LaunchOptions) -> ApiServer:
-    control = guarded(_with_refusals(control_routes(daemon), daemon), daemon.check_disk)
+    routes = _with_refusals(control_routes(daemon), daemon)
+    control = guarded(routes, daemon.check_disk)  # refuses changes while the state cannot be written
     return ApiServer(
         [
             (UnixAddress(options.socket), control),
@@ -73,7 +74,8 @@ def status_routes(daemon: Daemon, with_secrets: bool = False) -> list[web.RouteD
     """The routes for clients without credentials: they change nothing and send no packets.
 
     ``with_secrets`` adds the routes of Traefik's HTTP provider. They serve configuration from container
-    labels, which can contain passwords, to any client that reaches the listener.
+    labels, which can contain passwords. Their handler refuses remote clients, but trusts every client of a
+    unix socket, so the socket of ``--status-group`` must not have them.
     """
     return [*_reading_routes(daemon, with_secrets), web.get("/trace", _refuse_trace)]
 

@@ -45,6 +45,7 @@ STABLE = 5.0
 _MAX_SHORT_WATCHES = 3
 """If more watches in a row end before ``STABLE``, that is reported, even if none ends with an error."""
 _MAX_RETRY_AFTER = 60.0  # seconds; a longer ``Retry-After`` is shortened
+_THROTTLED_PAUSE = 4 * FIRST_PAUSE  # seconds, after a throttled request without ``Retry-After``
 _MAX_RETRIES = 3  # of a throttled request
 _KEEPALIVE = 2.0
 """Seconds for which an idle connection is reused. It may die unnoticed, as after an address change."""
@@ -145,7 +146,7 @@ class Client:
         patch = {"data": data, "metadata": {"resourceVersion": version} if version else {}}
         try:
             async with self._request("PATCH", path, body=msgspec.json.encode(patch)) as response:
-                msgspec.json.decode(await response.read(), type=KeyValues)
+                msgspec.json.decode(await response.read(), type=KeyValues)  # only to validate the response
         except ApiError as error:
             if error.code != CONFLICT:
                 raise
@@ -229,7 +230,7 @@ class Client:
                     if seconds.isdecimal():
                         self._hold_back(int(seconds))
                     elif response.status == THROTTLED:
-                        self._hold_back(4 * FIRST_PAUSE)
+                        self._hold_back(_THROTTLED_PAUSE)
                     if response.status != THROTTLED or not retries_left:
                         raise await _refusal(response)
         except (aiohttp.ClientError, OSError, msgspec.MsgspecError) as error:
@@ -329,8 +330,10 @@ class Watch[T: Object]:
 
     @property
     def problem(self) -> str:
-        """Why changes do not arrive, or "". After several short watches, a failure is reported until a watch
-        has become stable.
+        """Why changes do not arrive, or "".
+
+        A failure is normally over as soon as the next watch begins. After two short watches in a row, that
+        watch must become stable first.
         """
         is_flapping = self._short_watches >= 2
         is_recovered = self.is_current and (not is_flapping or self._is_stable())
@@ -348,24 +351,29 @@ class Watch[T: Object]:
         return next(iter(self.objects.values()), None)
 
     async def run(self) -> None:
+        """Keep the cache current, until this is cancelled."""
         pause = FIRST_PAUSE
         while True:
             failure = await self._attempt()
-            had_connected = self.is_current  # whether the server has accepted this attempt's watch
-            if self._is_stable():
-                pause, self._short_watches, self._failure = FIRST_PAUSE, 0, ""
-            else:
-                pause = min(2 * pause, MAX_PAUSE)
-                if had_connected:
-                    self._short_watches += 1
-            if had_connected and self._short_watches > _MAX_SHORT_WATCHES:
-                failure = failure or "the API server ends each watch immediately"
-            if failure and not self._failure:
-                log.warning("%s cannot be read; trying again: %s", self._path, failure)
-            if failure or had_connected:  # only a watch that has begun clears an earlier failure
-                self._failure = failure
+            was_stable = self._is_stable()
+            # ``is_current`` still tells whether the server has accepted this attempt's watch.
+            self._record_attempt(failure, had_connected=self.is_current, was_stable=was_stable)
             self.is_current, self._connected_at = False, math.inf
+            pause = FIRST_PAUSE if was_stable else min(2 * pause, MAX_PAUSE)
             await asyncio.sleep(random.uniform(pause / 2, pause))
+
+    def _record_attempt(self, failure: str, had_connected: bool, was_stable: bool) -> None:
+        """Update what ``problem`` reports after an attempt, and log the first failure of a series."""
+        if was_stable:
+            self._short_watches, self._failure = 0, ""
+        elif had_connected:
+            self._short_watches += 1
+        if had_connected and self._short_watches > _MAX_SHORT_WATCHES:
+            failure = failure or "the API server ends each watch immediately"
+        if failure and not self._failure:
+            log.warning("%s cannot be read; trying again: %s", self._path, failure)
+        if failure or had_connected:  # only a watch that has begun clears an earlier failure
+            self._failure = failure
 
     async def _attempt(self) -> str:
         """List if necessary, and follow one watch. Returns its failure; "" for a routine end."""
@@ -394,7 +402,7 @@ class Watch[T: Object]:
     async def _follow_until_interrupted(self) -> None:
         """Follow one watch until it ends, or until ``list_again`` interrupts it."""
         try:
-            async with asyncio.timeout(None) as self._interruption:
+            async with asyncio.timeout(None) as self._interruption:  # no deadline until ``list_again``
                 await self._follow()
         except TimeoutError:
             self._version = ""  # ``list_again`` has cleared it too, but a later event may have set it
@@ -427,15 +435,15 @@ class Watch[T: Object]:
         self._changed(changed)
 
     async def _follow(self) -> None:
-        async for kind, raw, version in self._client.watch(
+        async for event_type, raw, version in self._client.watch(
             self._path, self._query, self._version, self._connected
         ):
-            if kind != "BOOKMARK":
+            if event_type != "BOOKMARK":  # a bookmark only advances the version
                 try:
                     found = msgspec.json.decode(raw, type=self._kind)
                 except msgspec.MsgspecError as error:
                     raise WatchError(f"an object cannot be read: {error}") from None
-                self._store(found.key, None if kind == "DELETED" else found)
+                self._store(found.key, None if event_type == "DELETED" else found)
             self._version = version
 
     def _connected(self) -> None:

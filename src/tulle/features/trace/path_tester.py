@@ -59,22 +59,24 @@ class PathTester:
             self._test(path), self._between(start, end), self._connect_command(path)
         )
         path = replace(path, hops=hops, drops=drops, join=join, mesh_port=self._report.router.port)
-        is_unexposed_host = start.is_host and not (start.address or start.is_silent)
+        # The start has no address on the container network. A silent host may have one, but cannot report it.
+        is_unexposed_host = start.is_host and not start.address and not start.is_silent
         if is_unexposed_host and not end.is_host:
             # A host without an address on the network reaches containers like an external client. On isolated
             # networks, it reaches only its own containers.
-            is_isolated = bool(end.network)
-            is_possible = not is_isolated or end.peer == start.peer
-            tested = await self._external.from_host(path) if is_possible else None
+            is_isolated = bool(end.network)  # "" is the shared network
+            can_reach = not is_isolated or end.peer == start.peer
+            # Also None if the start's host does not respond, or refuses to send the probes.
+            tested = await self._external.from_host(path) if can_reach else None
             if is_isolated and not (tested and _shows_anything(tested)):
                 return isolated(path)
             if tested is not None:
                 return from_host(tested)
-        return diagnose(path)
+        return diagnose(path)  # not this method, but the function of ``tulle.trace.diagnosis``
 
     async def _connect_command(self, path: TracedPath) -> str:
         """The command that connects a Docker container to the other end's network; "" if none applies."""
-        to_connect, network = path.joining
+        to_connect, network = path.joining  # an end, and the network that it lacks
         if path.on_one_network or to_connect.engine != "docker":
             return ""
         command, _ = await self._rpc.try_call(to_connect.location.peer, JOIN, (to_connect.own_name, network))
@@ -86,6 +88,7 @@ class PathTester:
         if not (start.address and end.address):
             return path
         there = InterfaceQuery(address=start.address, other=end.address, port=path.port, udp=path.udp)
+        # ``outside`` tells the end's host that the packets come from a host, not from a container.
         back = msgspec.structs.replace(there, address=end.address, other=start.address, outside=start.is_host)
         (at_start, start_error), (at_end, end_error) = await asyncio.gather(
             self._rpc.try_call(start.peer, requests.INTERFACE, there),
@@ -133,7 +136,7 @@ class PathTester:
         """Why the host of an end did not respond to an RPC, which failed with ``error``; None if it did."""
         if error is None:
             return None
-        if error.kind is Kind.SILENT:
+        if error.kind is Kind.SILENT:  # the request has timed out; our own connection to it may show why
             hop, _ = await self._rpc.try_call(self._me, requests.HOST, location.peer, FOLLOW_UP_TIMEOUT)
             if hop is not None and hop.problem:
                 return Silence(hop.problem, hop.advice, hop.is_silent)
@@ -141,7 +144,7 @@ class PathTester:
 
     async def _send(self, path: TracedPath) -> TracedPath:
         """Send packets from the start. If only the end's host has responded, send them from the end."""
-        start, end = path.start, path.end
+        start, end = path.start, path.end  # an end's ``interface`` is None if its host has not reported it
         if not path.on_one_network or (start.interface is None and end.interface is None):
             return path
         if start.interface is None:  # its host did not respond, so the end pings the start
@@ -149,14 +152,13 @@ class PathTester:
                 address=end.location.address, other=start.location.address, version=path.version
             )
             return replace(path, replies=await self._replies(end.location, back), returned=True)
-        # An IPv4 trace tests IPv6 too, if both ends have it.
-        ipv6 = path.version == 4 and start.interface.ipv6 and end.interface is not None and end.interface.ipv6
+        both_have_ipv6 = start.interface.ipv6 and end.interface is not None and end.interface.ipv6
         there = SendRequest(
             address=start.location.address,
             other=end.location.address,
             port=path.port,
             udp=path.udp,
-            ipv6=ipv6,
+            ipv6=path.version == 4 and both_have_ipv6,  # an IPv4 trace then pings over IPv6 too
             version=path.version,
             via_service=path.via_service,
         )

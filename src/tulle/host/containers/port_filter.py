@@ -12,6 +12,9 @@ Replies and established TCP connections are always accepted. Other packets pass 
 - ``clients`` is for other senders. The other containers on a bridge pass only if an allow rule has their
   name or address.
 - ``outside`` gets the remaining senders from both chains, and applies the allow rules for ``outside``.
+
+A ``Rule`` is an allow rule. An ``nft.Rule`` is a chain's name, a comment and a list of expressions. All
+expressions of a list must match, so an empty list matches every packet.
 """
 
 from collections.abc import Iterable, Iterator
@@ -80,20 +83,15 @@ def _new_chain(host: Rtnl, inside: Rtnl, tulle_bridge: str) -> tuple[list[nft.Ru
     unchecked: list[nft.Rule] = []
     from_bridge_subnets: list[list[Expression]] = []
     for link in list_links(inside):
-        on_link, bridge = match(meta("iif"), link.index), _bridge_of(host, link)
+        bridge = _bridge_of(host, link)
         is_of_tulle = bridge is not None and bridge.name == tulle_bridge
         is_containers_own = bridge is None and not _is_of_engine(link)
         if is_of_tulle or is_containers_own:
+            on_link = match(meta("iif"), link.index)
             unchecked.append((_NEW.name, "tulle's or the container's own", [on_link, ACCEPT]))
             continue
-        gateways = _addresses_of(host, bridge.index) if bridge is not None else []
-        arrivals = [(on_link, gateways)]  # how to match this link's packets, and the host's addresses there
-        # ``port_redirect`` moves the packets of this bridge to tulle's interface, so match their destination.
-        if bridge is not None and bridge.name == GWBRIDGE:
-            ipv4 = [gateway for gateway in gateways if gateway.version == 4]
-            arrivals += ((match(field("ip", "daddr"), own), ipv4) for own in _local_addresses(inside, link))
-        for arrives, hosts in arrivals:
-            for gateway in hosts:
+        for arrives, gateways in _arrivals(host, inside, link, bridge):
+            for gateway in gateways:
                 source = field("ip" if gateway.version == 4 else "ip6", "saddr")
                 # Docker's proxy connects from the gateway for any client, so no address rule may match that.
                 from_host = [arrives, match(source, str(gateway.ip))]
@@ -110,6 +108,22 @@ def _new_chain(host: Rtnl, inside: Rtnl, tulle_bridge: str) -> tuple[list[nft.Ru
     return rules, from_bridge_subnets
 
 
+def _arrivals(
+    host: Rtnl, inside: Rtnl, link: Link, bridge: Link | None
+) -> list[tuple[Expression, list[IPv4Interface | IPv6Interface]]]:
+    """The expressions that recognize packets from the network of ``link``, an interface of another driver.
+
+    Each comes with the *gateways*: the host's addresses on that network's ``bridge``, if it has one.
+    """
+    gateways = _addresses_of(host, bridge.index) if bridge is not None else []
+    arrivals = [(match(meta("iif"), link.index), gateways)]
+    # ``port_redirect`` moves the packets of this bridge to tulle's interface, so match their destination.
+    if bridge is not None and bridge.name == GWBRIDGE:
+        ipv4 = [gateway for gateway in gateways if gateway.version == 4]
+        arrivals += ((match(field("ip", "daddr"), own), ipv4) for own in _local_addresses(inside, link))
+    return arrivals
+
+
 def _host_chain(access: OtherAccess) -> Iterator[nft.Rule]:
     for ports in access.loopback_ports:
         yield _HOST.name, "loopback ports", [*_to(ports), ACCEPT]
@@ -119,16 +133,18 @@ def _host_chain(access: OtherAccess) -> Iterator[nft.Rule]:
 def _clients_chain(access: OtherAccess, from_bridge_subnets: list[list[Expression]]) -> list[nft.Rule]:
     """Admit the containers that an allow rule names, and then the allowed subnets. Drop other containers."""
     rules: list[nft.Rule] = []
-    for address, mac, its_rules in access.neighbours:
+    for address, mac, its_rules in access.neighbours:  # the containers that allow rules name
         # The MAC address tells this container from a later one with the same IP address. For IPv6, only the
         # MAC address is known.
         has_mac = [match(field("ether", "saddr"), mac)] if mac else []
-        senders = [[*has_mac, match(field("ip", "saddr"), address)]] if address else []
-        senders += [[match(meta("nfproto"), "ipv6"), *has_mac]] if mac else []
-        rules += (each for sender in senders for each in _admit(_CLIENTS, sender, its_rules))
+        if address:
+            rules += _admit(_CLIENTS, [*has_mac, match(field("ip", "saddr"), address)], its_rules)
+        if mac:
+            rules += _admit(_CLIENTS, [match(meta("nfproto"), "ipv6"), *has_mac], its_rules)
     for rule in access.rules:
         if (subnet := rule.subnet) is not None:
-            sender = match(field("ip", "saddr"), prefix(subnet)) if subnet.prefixlen else _IS_IPV4
+            is_any_address = subnet.prefixlen == 0
+            sender = _IS_IPV4 if is_any_address else match(field("ip", "saddr"), prefix(subnet))
             rules += _admit(_CLIENTS, [sender], [rule])
     # Drop without a reset, so that a container that has just started retries until the table has its address.
     rules += ((_CLIENTS.name, "other containers", [*sender, DROP]) for sender in from_bridge_subnets)
@@ -148,7 +164,7 @@ def _admit(chain: nft.Chain, sender: list[Expression], rules: Iterable[Rule]) ->
     uses: list[list[Expression]] = []  # each entry matches one kind of allowed traffic
     for rule in rules:
         if not rule.ports:
-            uses.append([])  # without conditions, so it matches all traffic
+            uses.append([])  # all traffic
             continue
         protocols = [rule.protocol] if rule.protocol else ["tcp", "udp"]
         ranges = (PortRange(protocol, rule.ports[0], rule.ports[-1]) for protocol in protocols)
@@ -210,7 +226,9 @@ def _is_of_engine(link: Link) -> bool:
 
 
 def _local_addresses(inside: Rtnl, link: Link) -> list[str]:
-    """An interface's IPv4 addresses. Reading its local routes also finds those of ``hidden_address``."""
+    """An interface's IPv4 addresses, from its local routes. ``hidden_address`` deletes an address from the
+    interface, and leaves only such a route.
+    """
     routes = inside.dump(netlink.list_routes(netlink.LOCAL_TABLE, link.index, netlink.FAMILY[4]))
     return [route.destination for route in routes if route.type == netlink.LOCAL]
 

@@ -28,12 +28,12 @@ def mounted(file: Path) -> Path:
     if not is_bare_mount_point(file):
         return file
     directory = file.parent
-    if directory.name != "netns":
+    if directory.name != "netns":  # both cases have such a directory, as in /run/docker/netns
         return file
     relative = file.resolve().relative_to("/")  # a link such as /var/run would leave the other root
     if directory in _last_root and _is_mounted_in(_last_root[directory], relative):
         return _last_root[directory] / relative
-    # Only the host's view says whether a named namespace exists: other processes may keep a stale mount.
+    # Only the view of PID 1 says whether a named namespace exists: other processes may keep a stale mount.
     pids = ["1"] if directory == NAMED_NAMESPACES else filter(str.isdecimal, os.listdir(PROCESSES))
     for pid in sorted(map(int, pids)):
         root = PROCESSES / str(pid) / "root"

@@ -37,7 +37,7 @@ class Lease:
         self._renewal, self._end = packet(resolver, mac, RENEWED), packet(resolver, mac, ENDED)
 
     def renew(self) -> None:
-        """Keep the redirection for another ``LEASE`` seconds."""
+        """Keep the redirection for another ``redirect_rules.LEASE`` seconds."""
         self._send(self._renewal)
 
     def end(self) -> None:
@@ -56,9 +56,9 @@ class Lease:
 
 def packet(resolver: IPv4Address, mac: str, port: int) -> bytes:
     """An empty UDP broadcast from the resolver to a port."""
-    udp = struct.pack("!HHHH", REDIRECTED_DNS, port, 8, 0)
-    # The IPv4 header up to its checksum, with a TTL of 1.
+    udp = struct.pack("!HHHH", REDIRECTED_DNS, port, 8, 0)  # source and destination port, length, no checksum
+    # The IPv4 header up to its checksum: version and header length, TOS, length, ID, fragment, TTL, protocol.
     head = struct.pack("!BBHHHBB", 0x45, 0, 20 + len(udp), 0, 0, 1, socket.IPPROTO_UDP)
     addresses = resolver.packed + _BROADCAST.packed
-    ethernet = mac_bytes(_BROADCAST_MAC + mac) + struct.pack("!H", _IPV4)
+    ethernet = mac_bytes(_BROADCAST_MAC) + mac_bytes(mac) + struct.pack("!H", _IPV4)
     return ethernet + head + checksum(head + addresses).to_bytes(2) + addresses + udp

@@ -71,25 +71,25 @@ def install(
     tables = nft.table_names()
     if _REFUSED in tables:
         return
-    link_local = None
+    link_local = None  # the container's source address for queries over IPv6; None: IPv6 is not redirected
     if interface is not None:
         try:
             link_local = redirect_routes.prepare_ipv6(interface)
         except OSError as error:  # for example while the interface is down
             log.info("DNS queries of a container over IPv6 are not redirected: %s", error.strerror)
     is_first_install = TABLE not in tables
-    table = _CREATE if is_first_install else _REPLACE  # replacing it takes longer
-    changes = redirect_rules.scope(scope) if scope is not None else []
+    # One transaction has three parts: an empty table, the rules, and the settings of this container.
+    empty_table = _CREATE if is_first_install else _REPLACE  # replacing it takes longer
+    settings = redirect_rules.scope(scope) if scope is not None else []
     if _SUSPENDED in tables:
-        changes += redirect_rules.suspension(True)
+        settings += redirect_rules.suspension(is_suspended=True)
     try:
-        _send_with_passthrough(
-            [*table, *redirect_rules.rules(resolver, link_local), *changes], scope, program
-        )
+        rules = redirect_rules.rules(resolver, link_local)
+        _send_with_passthrough([*empty_table, *rules, *settings], scope, program)
     except OSError as error:
         if error.errno != errno.EOPNOTSUPP:  # that error means that the kernel has no conntrack zones
             raise
-        nft.send([*table, *redirect_rules.rules(resolver, link_local, zones=False), *changes])
+        nft.send([*empty_table, *redirect_rules.rules(resolver, link_local, zones=False), *settings])
         _report_missing_zones()
     if is_first_install and sysctl.read(_ROUTE_LOCALNET) == "1":  # later, tulle itself has turned it on
         nft.apply_here([nft.table("add", _LOCALNET_BEFORE, "ip")])
@@ -127,9 +127,12 @@ def _send_with_passthrough(changes: list[Message], scope: Scope | None, program:
 
 
 def _try_send(changes: list[Message], servers: PassTo, program: int) -> bool:
-    """Send the changes with the passthrough. Returns False if the kernel does not support its rules."""
+    """Send the changes with the passthrough. Returns False if the kernel does not support its rules.
+
+    ``servers``: to which DNS servers the queries for external names may pass.
+    """
     try:
-        if servers.needs_filter:
+        if servers.needs_filter:  # some queries pass, so the rules run the eBPF program, with xt_bpf
             _load_bpf_match(program)
         nft.send([*changes, *redirect_rules.passthrough(servers, program)])
     except OSError as error:

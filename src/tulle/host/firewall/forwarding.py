@@ -9,7 +9,10 @@ between, say, two LANs. So the nftables table ``tulle-no-router`` drops packets 
 did not forward before. The table's set of these interfaces also tells ``turn_off`` what to undo. Once another
 process turns the global setting on, ``NoRouter`` removes the table.
 
-A "link" here is a network interface.
+IPv6 has only one setting for all interfaces. So if tulle turns it on, a second such table lists all of the
+host's other interfaces.
+
+A "link" here is a network interface, and a ``version`` is an IP version.
 """
 
 import asyncio
@@ -56,6 +59,7 @@ class Forwarding:
         return f"was turned off (net/{off[0]})" if off else ""
 
     def restore(self, rtnl: Rtnl) -> None:
+        """Turn forwarding on for all links, or on a router only for the needed links."""
         links = self._needed(rtnl)
         lacks_ipv6 = sysctl.read(ipv6_forwarding.SETTING) == "0"  # one setting for all links
         if not is_router():  # otherwise another process owns the settings of the other links
@@ -92,14 +96,13 @@ class NoRouter:
         """The links that were seen in the table of each IP version."""
 
     async def differences(self, complete: bool) -> list[Difference]:
-        if not complete:
+        if not complete:  # there was no notification since the last check
             return []
         found = []
         for version, table in self._tables.items():
             if wrong := await asyncio.to_thread(self._difference, version):
-                restore = partial(
-                    asyncio.to_thread, _add_to_table, version, self._known[version], table.write
-                )
+                write_table = partial(_add_to_table, version, self._known[version], write=table.write)
+                restore = partial(asyncio.to_thread, write_table)
                 found.append(Difference("firewall", str(table), wrong, restore))
         return found
 
@@ -157,6 +160,7 @@ def _links_in_table(version: int) -> set[str]:
 def _add_to_table(
     version: int, more: Iterable[str], write: Callable[[list[nft.Command]], None] = nft.apply_here
 ) -> None:
+    """Write the table again, with its current links and ``more``. Without any links, do nothing."""
     if links := _links_in_table(version).union(more):
         write(_commands(version, links))
 
@@ -167,7 +171,9 @@ def _commands(version: int, links: Collection[str]) -> list[nft.Command]:
     A link is not blocked from itself: with ``br_netfilter``, frames within a bridge pass the table too, with
     that bridge as both the input and the output link.
     """
-    chain, out, rules = nft.Chain("forward", "forward"), meta("oifname"), []
+    chain = nft.Chain("forward", "forward")  # its name and its hook
+    out = meta("oifname")
+    rules = []
     for link in sorted(links):
         between = [match(meta("iifname"), link), match(out, link, "!="), match(out, f"@{_LINKS}"), DROP]
         rules.append((chain.name, "until net.ipv4.ip_forward is 1", between))

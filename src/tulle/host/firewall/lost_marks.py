@@ -32,10 +32,13 @@ def rules(bridge: str) -> list[Rule]:
 
     No rule in "lost_marks" has a verdict, so the last one that matches sets the mark.
     """
-    is_lost = [marks.has(marks.PACKET, mark, "!=") for mark in (marks.ROUTED, marks.PUBLISHED)]
-    from_bridge, to_bridge = (match(meta(key), bridge) for key in ("iifname", "oifname"))
-    is_egress, is_published = (marks.has(marks.CONNECTION, mark) for mark in (marks.ROUTED, marks.PUBLISHED))
-    set_routed, set_published = (marks.give(marks.PACKET, mark) for mark in (marks.ROUTED, marks.PUBLISHED))
+    from_bridge, to_bridge = match(meta("iifname"), bridge), match(meta("oifname"), bridge)
+    # The packet has neither mark. Its connection has a separate mark in conntrack.
+    is_lost = [marks.has(marks.PACKET, marks.ROUTED, "!="), marks.has(marks.PACKET, marks.PUBLISHED, "!=")]
+    is_egress = marks.has(marks.CONNECTION, marks.ROUTED)
+    is_published = marks.has(marks.CONNECTION, marks.PUBLISHED)
+    set_routed = marks.give(marks.PACKET, marks.ROUTED)
+    set_published = marks.give(marks.PACKET, marks.PUBLISHED)
     found: list[Rule] = [
         ("forward", "lost marks from containers", [*is_lost, TRACKED, from_bridge, jump(_CHAIN)]),
         ("forward", "lost marks to containers", [*is_lost, TRACKED, to_bridge, jump(_CHAIN)]),
@@ -43,10 +46,13 @@ def rules(bridge: str) -> list[Rule]:
         (_CHAIN, "replies to containers", [is_egress, IS_REPLY, set_routed]),
         (_CHAIN, "published ports", [is_published, IS_REQUEST, to_bridge, set_published]),
     ]
+    # For "ip" and "ip6", ``networks`` names the nftables set of the container subnets whose default gateway
+    # is this host. ``NO_EGRESS_SETS`` has the parts of these subnets that get no egress.
     for protocol, networks in EGRESS_SETS.items():
-        source, to_container = field(protocol, "saddr"), match(field(protocol, "daddr"), f"@{networks}")
+        source = field(protocol, "saddr")
+        to_container = match(field(protocol, "daddr"), f"@{networks}")
         has_egress = [match(source, f"@{networks}"), match(source, f"@{NO_EGRESS_SETS[protocol]}", "!=")]
-        translated = [TRANSLATED, to_bridge, to_container]
+        translated = [TRANSLATED, to_bridge, to_container]  # a connection with DNAT, by any firewall
         found += [
             (_CHAIN, f"egress from {networks}", [is_egress, from_bridge, *has_egress, set_routed]),
             (_CHAIN, f"port mappings to {networks}", [IS_REQUEST, *translated, set_published]),

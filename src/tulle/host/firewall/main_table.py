@@ -61,6 +61,7 @@ class MainTable:
             asyncio.to_thread(nft.can_find_sockets),
             asyncio.to_thread(nft.can_count),
         )
+        # The previous daemon's DNS ports are in the comments of its rules.
         comments = await asyncio.to_thread(self.in_kernel.comments) if self.config.resolver else ()
         self.wanted = Wanted(
             routed=routed,
@@ -76,19 +77,22 @@ class MainTable:
         """Fill the address sets from the kernel, and return the networks whose gateway the host was."""
         for each in (self.peers, self.attached, self.admitted):
             each.read()
-        networks, without_egress = (
-            nft.parse_networks(tables.MAIN.members(sets["ip"])) for sets in (EGRESS_SETS, NO_EGRESS_SETS)
-        )
+        networks = nft.parse_networks(tables.MAIN.members(EGRESS_SETS["ip"]))
+        without_egress = nft.parse_networks(tables.MAIN.members(NO_EGRESS_SETS["ip"]))
         return Routed(networks, without_egress)
 
     async def change_addresses(self, changed: AddressSet, before: frozenset[str]) -> None:
         """Update a set that had the addresses ``before``."""
         after = changed.addresses
-        added, removed = (list(map(ip_address, ips)) for ips in (after - before, before - after))
+        added = list(map(ip_address, after - before))
+        removed = list(map(ip_address, before - after))
         await asyncio.to_thread(self.in_kernel.change_addresses, changed.names, added, removed)
 
     async def write(self) -> None:
-        """Replace the whole table. The entries that its rules have added to ``MACHINES`` are kept."""
+        """Replace the whole table, but keep the entries of the set ``MACHINES``.
+
+        The table's own rules fill that set, with other machines' addresses in the containers' range.
+        """
         await asyncio.to_thread(self._write)
 
     def _write(self) -> None:

@@ -19,6 +19,9 @@ neighbours.
 Private methods identify a peer by its bit position, and a set of peers is an integer: ``a & ~b`` is a
 difference, and ``bits`` lists the members. ``1 << peer`` is the set of only that peer, and
 ``_edges[peer]`` is the set of its neighbours.
+
+``_parents_of_leaf`` takes only a receiver's neighbours, so it serves both for a leaf and for a peer in the
+graph. Our children follow from it: a neighbour is our child in each tree in which we are its parent.
 """
 
 from collections import defaultdict
@@ -76,13 +79,13 @@ class BroadcastTrees:
         groups = [(own, NOT_IN_TREE)]  # sets of sources, each with our position in their trees
         groups += [(sources, TreePosition(names[parent], ())) for parent, sources in by_parent.items()]
         for child in sorted(self._sources_by_child, key=names.__getitem__):
-            forwarded = self._sources_by_child[child]
-            for index, (sources, position) in enumerate(groups[:]):
-                if sources & forwarded:
+            to_child = self._sources_by_child[child]
+            for index, (sources, position) in enumerate(groups[:]):  # a copy, because the loop appends
+                if forwarded := sources & to_child:
                     children = *position.children, names[child]
-                    groups[index] = sources & forwarded, TreePosition(position.parent, children)
-                    if sources & ~forwarded:
-                        groups.append((sources & ~forwarded, position))
+                    groups[index] = forwarded, TreePosition(position.parent, children)
+                    if rest := sources & ~to_child:
+                        groups.append((rest, position))
         return {names[source]: position for sources, position in groups for source in bits(sources)}
 
     def position_from(self, start: frozenset[PeerName]) -> TreePosition:
@@ -90,9 +93,11 @@ class BroadcastTrees:
 
         If we are one of these neighbours, the parent is None, because the frames come from the source itself.
         """
-        me, nearer = self._me, 0  # ``nearer``: the peers that the search has reached before this round
+        me = self._me
         if me is None:
             return NOT_IN_TREE
+        # Each round reaches one hop farther from ``start``, until it reaches us.
+        nearer = 0  # the peers that the previous round has reached
         for reached in self._search(self._mask(start)):
             if reached & (1 << me):
                 level = reached & ~nearer  # the peers at our distance from the source
@@ -111,8 +116,10 @@ class BroadcastTrees:
         ``start``.
         """
         wanted = self._mask(candidates)
-        by_distance = (reached & wanted for reached in self._search(self._mask(start)))
-        return self._lowest(next(filter(None, by_distance), 0))
+        for reached in self._search(self._mask(start)):
+            if found := reached & wanted:
+                return self._lowest(found)
+        return None
 
     def sources_for_leaf(self, neighbours: frozenset[PeerName]) -> frozenset[PeerName]:
         """The sources in whose trees we are the parent of a leaf with these neighbours."""
@@ -182,7 +189,7 @@ class BroadcastTrees:
             return {}
         by_child = {}
         for child in bits(self._edges[self._me]):
-            # Sources that are the child's neighbours send to it themselves.
+            # Sources that are the child's neighbours send to it themselves. We are one of them.
             parents = self._parents_of_leaf(self._edges[child], without=self._edges[child] | (1 << child))
             by_child[child] = (1 << self._me) | parents.get(self._me, 0)
         return by_child
@@ -213,15 +220,19 @@ class BroadcastTrees:
         # in ``behind``: the peers of the next farther level that are on a path.
         paths, behind = [], 0
         for nearer, farther in reversed(list(pairwise(reached))):
-            level = farther & ~nearer
+            level = farther & ~nearer  # the peers at exactly this distance from us
             behind = level & (among | _union(self._edges, behind))
             paths.append(behind)
         return paths[::-1]
 
     def _combine_parents(self, peer: int, by_peer: Mapping[int, Mapping[int, int]]) -> dict[int, int]:
-        """This peer's entry of ``_sources_through_children``, from the entries of the nearer peers."""
+        """This peer's entry of ``_sources_through_children``, from the entries of the nearer peers.
+
+        A source's frames reach the peer through the same child of ours as they reach the peer's parent in
+        that source's tree. So each neighbour passes on its entry for the sources whose parent it is.
+        """
         neighbours = sorted(bits(self._edges[peer]), key=self._names.__getitem__)
-        unassigned = 0
+        unassigned = 0  # the sources that reach any of these neighbours through us
         for parent in neighbours:
             for sources in by_peer.get(parent, {}).values():
                 unassigned |= sources
@@ -274,11 +285,12 @@ def _within(edges: list[int]) -> list[list[int]]:
     """
     all_peers = (1 << len(edges)) - 1
     connected = _union(edges, all_peers)  # the peers that have any neighbour
-    adjacent = [
+    adjacent = [  # each peer's neighbours as a list; not needed for a peer that is next to all others
         _adjacent(neighbours) if (neighbours | (1 << peer)) != connected else []
         for peer, neighbours in enumerate(edges)
     ]
-    within = [[1 << peer for peer in range(len(edges))]]
+    within = [[1 << peer for peer in range(len(edges))]]  # at distance 0, each peer reaches only itself
+    # ``following`` is the next row, here for distance 1.
     following = [own | neighbours for own, neighbours in zip(within[0], edges, strict=True)]
     while following != within[-1]:
         within.append(following)

@@ -7,6 +7,12 @@ decodes the entries' bodies. The first letter of a key gives the type of the bod
 ``ContainerRecord`` or a ``Claim``. A body that this version cannot read is stored and passed on, but not
 returned. ``host_entries`` explains the versions, the tombstones, and the *floor* that replaces old
 tombstones.
+
+In an ``Update``, an entry with an empty body is a tombstone, whereas None deletes the key without one. A
+``Broadcast`` has the key ``(host, key)`` for one entry, or ``host`` for all of that host's entries.
+
+A ``Claim`` states that something belongs to a Compose project on one host, such as data or a port. Its
+``generation`` is its rank among rival claims, whereas the channel's ``generation`` only counts changes.
 """
 
 from collections.abc import Callable, Iterable, Set
@@ -82,6 +88,7 @@ class ContainersChannel(ReplicatedMaps):
         They are recognized by their UID, which differs from the host's UID in the topology.
         """
         record, current = self.host_record(host), self._topology.get(host)
+        # The topology lacks an unreachable host, and has the UID 0 for a host of which only the ID is known.
         return record is not None and (current is None or current.uid in (0, record.uid))
 
     def get(self, host: PeerName, container_id: str) -> ContainerRecord | None:
@@ -152,7 +159,10 @@ class ContainersChannel(ReplicatedMaps):
     def set_ephemeral(self, hosts: Set[PeerName]) -> None:
         """Ignore the claims of these hosts: they may vanish at any time, and must not block other hosts."""
         changed, self._ephemeral = hosts ^ self._ephemeral, hosts
-        for claim in [claim for claim in self._claims.values() if claim.host in changed] if changed else ():
+        if not changed:
+            return
+        affected = [claim for claim in self._claims.values() if claim.host in changed]
+        for claim in affected:
             self.generation += 1
             self._claim_changed(claim)
 
@@ -165,8 +175,9 @@ class ContainersChannel(ReplicatedMaps):
         """
         has_left = host != self._me and self._erases(host, update)
         kept = self._kept_claims(host) if has_left else []
-        for listener in self.departure_listeners if has_left else ():
-            listener(host)
+        if has_left:
+            for listener in self.departure_listeners:
+                listener(host)
         super()._apply(host, update)
         for claim in kept:
             with suppress(UserError):  # this host's entries are full, which `status` reports for containers
@@ -175,7 +186,7 @@ class ContainersChannel(ReplicatedMaps):
     def _erases(self, host: PeerName, update: Update) -> bool:
         """Whether an update deletes all entries of a host, and adds none."""
         entries = self._entries_of(host).entries
-        only_deletes = not any(update.entries.values())
+        only_deletes = all(entry is None for entry in update.entries.values())
         return only_deletes and bool(entries) and entries.keys() <= update.entries.keys()
 
     def _kept_claims(self, departed: PeerName) -> list[Claim]:
@@ -204,6 +215,7 @@ class ContainersChannel(ReplicatedMaps):
         return decoded[key]
 
     def _entry_changed(self, host: PeerName, key: str, old_body: bytes, body: bytes) -> None:
+        """Update the indexes and caches. The base class calls this for each changed entry of any host."""
         if key.startswith(_CONTAINER):
             self._index(host, key, old_body, body)
         if (decoded := self._decoded.get(host)) is not None:
@@ -211,27 +223,37 @@ class ContainersChannel(ReplicatedMaps):
             if not decoded:
                 del self._decoded[host]
         if key.startswith(_CLAIM):
-            before = self._claims.pop((host, key), None)
-            if (claim := _decode_claim(host, key, body)) is not None:
-                self._claims[host, key] = claim
-            changed = claim or before  # ``before`` if the claim was removed
-            if claim != before and changed is not None:
-                by_project = self._project_claims.setdefault(changed.kind, {})
-                keys = by_project.setdefault(changed.project, set())
-                (keys.remove if claim is None else keys.add)((host, key))
-                if not keys:
-                    del by_project[changed.project]
-                self._claim_changed(changed)
-                self.save_now()
+            self._index_claim(host, key, body)
+
+    def _index_claim(self, host: PeerName, key: str, body: bytes) -> None:
+        """Update ``_claims`` and ``_project_claims``. A change is reported, and saved immediately."""
+        before = self._claims.pop((host, key), None)
+        if (claim := _decode_claim(host, key, body)) is not None:
+            self._claims[host, key] = claim
+        changed = claim or before  # ``before`` if the claim was removed
+        if claim == before or changed is None:
+            return
+        by_project = self._project_claims.setdefault(changed.kind, {})
+        keys = by_project.setdefault(changed.project, set())
+        if claim is None:
+            keys.remove((host, key))
+        else:
+            keys.add((host, key))
+        if not keys:
+            del by_project[changed.project]
+        self._claim_changed(changed)
+        self.save_now()
 
     def _claim_changed(self, claim: Claim) -> None:
         self.claims_generation += 1
-        if (claim.about or claim).kind is ClaimKind.PORT:  # a claim on a port, or a statement about one
+        # A LOST or ENDED claim replaces or cancels the claim in ``about``, which may be on a port.
+        if (claim.about or claim).kind is ClaimKind.PORT:
             self._port_owners = None
         for listener in self.claim_listeners:
             listener(claim)
 
     def _index(self, host: PeerName, key: str, old_body: bytes, body: bytes) -> None:
+        """Update ``_by_project`` and ``endpoints`` for a changed container record."""
         before, after = (_decode(host, each, ContainerRecord) for each in (old_body, body))
         if before is not None and before.project:
             self._changed_projects.add(before.project)
@@ -270,6 +292,8 @@ class ContainersChannel(ReplicatedMaps):
         Such a copy exists if the other hosts have erased this host, or if this host's disk has lost changes.
         Container records in the copy are discarded, because the local runtimes know the containers better.
         But a claim may exist only in the copy, and must not be lost, so it is adopted.
+
+        The base class calls this. ``theirs`` has only the differences between the copy and our entries.
         """
         own = self._entries_of(self._me)
         bodies = {key: entry.body for key, entry in own.entries.items() if entry.body}
@@ -284,7 +308,8 @@ class ContainersChannel(ReplicatedMaps):
                 bodies[key] = _encode(structs.replace(ours, generation=0))
             elif entry is not None and is_better_there:
                 room -= size_of(key, entry)
-                bodies |= {key: entry.body} if room >= 0 else {}
+                if room >= 0:
+                    bodies[key] = entry.body
         versions = (entry.version for entry in theirs.entries.values() if entry is not None)
         floor = max(own.last_version, theirs.floor, *versions)
         renewed = {key: Entry(next_version(floor), body) for key, body in bodies.items()}

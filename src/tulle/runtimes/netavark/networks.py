@@ -44,7 +44,8 @@ class CreatedNetwork(msgspec.Struct):
 
 def network_request(asked: CreatedNetwork) -> NetworkRequest:
     """The request that creates this network on all hosts. Raises UserError."""
-    for option, advice in _without_effect(asked):
+    if unsupported := next(_without_effect(asked), None):
+        option, advice = unsupported
         raise UserError(f"a tulle network cannot have the option {option}: {advice}")
     subnets = asked.subnets or []
     if len(subnets) > 1:
@@ -61,7 +62,7 @@ def network_request(asked: CreatedNetwork) -> NetworkRequest:
         raise UserError(f"the label and the option {options.CLOSED} differ; give them the same value")
     options.check(chosen)
     if asked.ipv6_enabled and not options.specifies_ipv6(chosen):
-        chosen[options.IPV6[0]] = "true"
+        chosen[options.IPV6[0]] = "true"  # the first of that option's accepted names
     return NetworkRequest(
         asked.name,
         subnet,
@@ -76,7 +77,7 @@ def is_same(wanted: NetworkRequest, there: Network) -> bool:
     """Whether an existing network has everything that a user asks for."""
     # If the user gave any option besides IPv6, then the MTU, multicast and default deny must all match. Those
     # that the user left out are compared with their default values.
-    chosen = [read(wanted.options) for read in (options.mtu, options.multicast, options.closed)]
+    chosen = [options.mtu(wanted.options), options.multicast(wanted.options), options.closed(wanted.options)]
     other_options = wanted.options.keys() - set(options.IPV6)
     return (
         wanted.internal == there.internal
@@ -119,7 +120,10 @@ def _without_effect(asked: CreatedNetwork) -> Iterator[tuple[str, str]]:
 
 
 def _options(given: dict[str, str]) -> Iterator[tuple[str, str]]:
-    """Podman's ``--opt`` values under tulle's option names. Raises UserError for an unsupported option."""
+    """Podman's ``--opt`` values under names that tulle accepts. Raises UserError for an unsupported option.
+
+    ``mtu`` gets Docker's name for that option (``MTU[1]``), and ``isolate`` is dropped.
+    """
     for name, value in given.items():
         if name in (_MTU, *options.ALL):
             yield (MTU[1] if name == _MTU else name), value

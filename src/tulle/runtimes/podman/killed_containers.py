@@ -39,17 +39,18 @@ class KilledContainers:
     async def _reconcile(self) -> None:
         ours = (endpoint.container for endpoint in self._containers.endpoints if endpoint.engine == PODMAN)
         references: dict[str, str] = {container.id: container.reference for container in ours}
-        before = self._empty
+        empty_before = self._empty
         self._empty = await asyncio.to_thread(_without_processes, references) if references else set()
         # Skip containers whose lock is taken: their interfaces are being changed.
         for ident in filterfalse(self._containers.veths.locks.taken, references):
             for record in self._containers.attachments.of(ident):
                 if ident not in self._empty:
                     self._restore_names(record)
-                elif ident in before:
+                elif ident in empty_before:
                     self._withdraw_names(record)
 
     def _withdraw_names(self, record: Attachment) -> None:
+        """Move the DNS names of the attachment's addresses from DNS to its ``aliases``."""
         ident, ips = record.container.id, [address.ip for address in record.addresses]
         if names := [(name, ip) for name, ip in self._names.records_of(ident) if ip in ips]:
             aliases = tuple(dict.fromkeys([*record.aliases, *names]))
@@ -58,13 +59,16 @@ class KilledContainers:
                 self._names.address_gone(ident, address)
 
     def _restore_names(self, record: Attachment) -> None:
-        if record.aliases:
+        if record.aliases:  # not Podman's aliases, but the names that it had when it exited
             self._containers.register_aliases(record)
             self._containers.attachments.put(structs.replace(record, aliases=()))
 
 
 def _without_processes(references: dict[str, str]) -> set[str]:
-    """The IDs of the containers whose namespace has no process. ``references``: the namespaces by ID."""
+    """The IDs of the containers whose network namespace has no process.
+
+    ``references``: by container ID, the name or file of its namespace.
+    """
     # ``_inode`` is 0 for a namespace that is gone. Other code handles that case, so 0 is treated as used.
     used = {0, *(_inode(path / "ns/net") for path in Path("/proc").iterdir() if path.name.isdecimal())}
     return {

@@ -5,6 +5,9 @@ port. A rule is reported only if it certainly drops the packet: a rule that rest
 is no problem by itself. A default deny (``default_deny``) is no obstacle either, because tulle puts accept
 rules before it.
 
+A sample ``Packet`` has only some fields. A missing field may have any value, and numbers are given as ranges
+(``single`` makes a range of one number).
+
 Functions block, and raise OSError.
 """
 
@@ -40,7 +43,8 @@ class Flow(NamedTuple):
     """A sample packet at a netfilter hook.
 
     ``is_internal``: the packet uses only tulle's own interfaces. If a chain has a default deny, tulle accepts
-    such packets at its start, so only DOCKER-USER can still drop them.
+    such packets before all of its rules, except a jump to DOCKER-USER. So only the rules up to that jump can
+    still drop them.
     """
 
     hook: str
@@ -77,7 +81,9 @@ class Obstacles:
         for table, base, denies in self._chains:
             if base.hook != flow.hook or table.family not in families:
                 continue
-            overridden = denies  # the rules to skip, because tulle's accept rule precedes them
+            # The rules that tulle's accept rule precedes: the default denies, or for an internal flow all
+            # rules from the earliest position that tulle's rules can have.
+            overridden = denies
             if flow.is_internal and denies:
                 later = range(default_deny.first_position(table, base.name), len(table.rules(base.name)))
                 overridden = frozenset(Place(base.name, position) for position in later)
@@ -86,9 +92,12 @@ class Obstacles:
 
     def between_containers(self, config: FirewallConfig, has_ipv6: bool) -> list[Obstacle]:
         """The rules that drop all packets on the bridge. ``has_ipv6``: some container has such an address."""
+        # tulle's main table exempts bridged unicast packets from conntrack.
         bridged = {Field.INCOMING: config.bridge, Field.OUTGOING: config.bridge, Field.STATE: "untracked"}
         ipv4 = {**bridged, Field.FAMILY: "ipv4", **_in_range(config, Field.SOURCE, Field.DESTINATION)}
-        packets: list[Packet] = [ipv4, {**bridged, Field.FAMILY: "ipv6"}] if has_ipv6 else [ipv4]
+        packets: list[Packet] = [ipv4]
+        if has_ipv6:
+            packets.append({**bridged, Field.FAMILY: "ipv6"})
         flows = (Flow("forward", packet, is_internal=True) for packet in packets)
         return sorted({found for flow in flows for found in self.of(flow)})
 
@@ -99,20 +108,22 @@ class Obstacles:
         seem to be outside of the TCP window, and conntrack marks them invalid.
         """
         tcp: Packet = {Field.INCOMING_BRIDGE: bridge, Field.OUTGOING_BRIDGE: bridge, Field.PROTOCOL: "tcp"}
-        invalid, established = (
-            {found.rule for found in self.of(Flow("forward", {**tcp, Field.STATE: state}), "bridge")}
-            for state in ("invalid", "established")
-        )
+
+        def rules_dropping(state: str) -> set[str]:
+            flow = Flow("forward", {**tcp, Field.STATE: state})
+            return {found.rule for found in self.of(flow, family="bridge")}
+
+        # A rule that drops established segments too would do so without the bypass.
+        only_invalid = rules_dropping("invalid") - rules_dropping("established")
         remedy = f"exempt the bridge {bridge} from it, or run `tulle set --no-bypass`"
         facts = "can stall TCP between the containers of this host"
         return [
-            Problem(Code.FIREWALL_RULE_BLOCKS, f"{rule} {facts}", remedy)
-            for rule in sorted(invalid - established)
+            Problem(Code.FIREWALL_RULE_BLOCKS, f"{rule} {facts}", remedy) for rule in sorted(only_invalid)
         ]
 
     def between_hosts(self, port: int, peers: Sequence[str]) -> Iterator[tuple[str, Obstacle]]:
         """The rules that block the mesh port for these addresses, each with a description of that traffic."""
-        hosts = [ip_address(address.partition("%")[0]) for address in peers[:_MAX_HOSTS]]
+        hosts = [ip_address(address.partition("%")[0]) for address in peers[:_MAX_HOSTS]]  # without zones
         for traffic, flow in _host_flows(port, hosts):
             yield from ((traffic, found) for found in self.of(flow))
 
@@ -134,10 +145,10 @@ class Obstacles:
         """
         if not self._chains:
             return []
-        blocked: dict[str, str] = {}
+        blocked: dict[str, str] = {}  # for each rule, the first traffic that it was found to block
         for traffic, found in self.between_hosts(config.port, peers):
             blocked.setdefault(found.rule, traffic)
-        for traffic, flow in _container_flows(config, routes):
+        for traffic, flow in _container_flows(config, has_egress=routes):
             for found in self.of(flow):
                 blocked.setdefault(found.rule, traffic)
         remedy = "delete it, or accept that traffic before it"
@@ -151,7 +162,7 @@ class Obstacles:
 def _host_flows(port: int, hosts: Iterable[IPv4Address | IPv6Address]) -> Iterator[tuple[str, Flow]]:
     """Sample packets from and to the mesh port, each with a description for messages."""
     for host in (None, *hosts):  # None: any host
-        link, own = route_to(host) if host else (ANY_UPLINK, None)
+        link, own = route_to(host) if host else (ANY_UPLINK, None)  # ``own``: our address toward that host
         for protocol in default_deny.PROTOCOLS:
             packet = new_connection(protocol, port, host.version if host else 4)
             inbound, outbound = {**packet, Field.INCOMING: link}, {**packet, Field.OUTGOING: link}
@@ -164,17 +175,17 @@ def _host_flows(port: int, hosts: Iterable[IPv4Address | IPv6Address]) -> Iterat
             yield f"port {port}/{protocol} to {who}", Flow("output", outbound)
 
 
-def _container_flows(config: FirewallConfig, routes: bool) -> Iterator[tuple[str, Flow]]:
+def _container_flows(config: FirewallConfig, has_egress: bool) -> Iterator[tuple[str, Flow]]:
     """Sample packets of containers' DNS and egress, each with a description for messages."""
     sent = {Field.FAMILY: "ipv4", Field.INCOMING: config.bridge, **_in_range(config, Field.SOURCE)}
     if config.resolver is not None and not config.has_pods:
-        for port in (53, REDIRECTED_DNS):
+        for port in (53, REDIRECTED_DNS):  # the DNS server's ports for direct and for redirected queries
             query = {**sent, **new_connection("udp", port), Field.DESTINATION: single(int(config.resolver))}
             yield (
                 f"containers' DNS queries to {config.resolver}:{port}",
                 Flow("input", query, is_internal=True),
             )
-    if routes:
+    if has_egress:
         uplink, _ = route_to(INTERNET_ADDRESS)
         request = {**sent, Field.OUTGOING: uplink, Field.STATE: "new"}
         yield f"all connections from {config.bridge} to external networks", Flow("forward", request)

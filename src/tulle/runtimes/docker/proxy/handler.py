@@ -50,8 +50,8 @@ _LINGER = 1.0
 """Seconds for a client to read the response and disconnect."""
 
 _HANDLED = re.compile(
-    r"(?:/v[0-9.]+)?/(?:(?P<whole>containers/create|commit)"
-    r"|containers/(?P<name>[^/]+)/(?P<what>start|restart|json|exec))\Z"
+    r"(?:/v[0-9.]+)?/(?:(?P<action>containers/create|commit)"
+    r"|containers/(?P<name>[^/]+)/(?P<container_action>start|restart|json|exec))\Z"
 )
 """The paths of these requests, after an optional API version. ``json`` is the action of ``inspect``."""
 _METHODS = {"json": "GET"}
@@ -60,7 +60,11 @@ _METHODS = {"json": "GET"}
 
 @dataclass(frozen=True, slots=True)
 class Handler:
-    """Each call of ``serve`` handles one request. ``dial`` connects to the engine."""
+    """Each call of ``serve`` handles one request.
+
+    ``engine`` is for the proxy's own API calls, and ``dial`` opens the connection for a client's request.
+    ``joining`` has the options for attaching containers.
+    """
 
     daemon: DaemonApi
     engine: DockerClient
@@ -105,6 +109,7 @@ class Handler:
             case ("start" | "restart", name):
                 await self._start(name, request, client, engine)
             case ("exec", name):
+                # Inspect the container only if some container is being attached.
                 if self.gate.waiting() and (found := await self._find(name)):
                     await self.gate.wait_attached(found.id)
                 await _relay(request.head() + request.begun, client, engine)
@@ -150,10 +155,10 @@ class Handler:
         if found is None or (found.config.entrypoint or [""])[0] != HELPER:
             await _relay(request.with_body(body), client, engine)
             return
-        host_config = _object(body)
+        host_config = _object(body)  # old clients send one, which replaces the create request's HostConfig
         if host_config:
             body = _encoded(rewritten_host_config(host_config, self.joining), body)
-        with self.gate.expect(found.id) as waiting:
+        with self.gate.expect(found.id) as waiting:  # a future for the outcome of this start
             await engine.send(request.with_body(body))
             response = await read_response(engine, request.method)
             if response.status == 204:  # the container was started
@@ -214,8 +219,10 @@ def _action(request: Request) -> tuple[str, str] | None:
     found = _HANDLED.match(request.path)
     if found is None:
         return None
-    what = found["whole"] or found["what"]
-    return (what, unquote(found["name"] or "")) if request.method == _METHODS.get(what, "POST") else None
+    action = found["action"] or found["container_action"]
+    if request.method != _METHODS.get(action, "POST"):
+        return None
+    return action, unquote(found["name"] or "")
 
 
 async def _relay(request: bytes, client: Stream, engine: Stream) -> None:

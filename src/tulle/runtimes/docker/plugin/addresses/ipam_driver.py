@@ -61,8 +61,10 @@ class Ipam:
     """Handles Docker's ``IpamDriver`` calls. If ``cluster_range`` is None, address allocation is off.
 
     ``on_idle`` is called when a chosen address is no longer used; it must cause a call of ``free_idle``.
-    Without it such addresses are freed immediately. Without ``former`` and ``requester``, a restarted
-    container gets a new address.
+    Without it such addresses are freed immediately.
+
+    ``former`` remembers the last container at each address, and ``requester`` finds out for which container
+    Docker asks. Without them, a restarted container gets a new address.
     """
 
     def __init__(
@@ -84,7 +86,8 @@ class Ipam:
         self._on_idle, self._former, self._requester = on_idle, former, requester
         self.ipv6 = Ipv6Addresses()
         """Handles the IPv6 requests, which do not say to which IPv4 pool or address they belong. So ``Ipam``
-        reports each IPv4 pool (``begin_creation``) and address (``begin_start``) to it."""
+        reports each IPv4 pool (``begin_creation``) and address (``begin_start``) to it. ``end_start`` says
+        that no IPv6 request will follow for an address any more."""
         self._offers = 0
         """Responses with the default subnet since Docker last created a network."""
 
@@ -129,8 +132,13 @@ class Ipam:
         options = request.options or {}
         if options.get(plugin_messages.ADDRESS_KIND) == plugin_messages.GATEWAY:
             return _address(await self._gateway(wanted, pool), pool)
-        new = self.creating  # the network that tulle is creating in the engine, if any
-        if wanted and new is not None and new.id == pool.isolated and wanted in new.shared_addresses:
+        creating = self.creating
+        if (
+            wanted
+            and creating is not None
+            and creating.id == pool.isolated
+            and wanted in creating.shared_addresses
+        ):
             return _address(wanted, pool)  # any container may use it, so no host allocates it
         address = await self._allocate(pool, wanted, options.get(plugin_messages.ENDPOINT_NAME, ""))
         self.ipv6.begin_start(pool, address)
@@ -154,7 +162,7 @@ class Ipam:
 
     def _is_creator(self, network: Network) -> bool:
         """Whether a user has created the network in this engine, which therefore has its lowest addresses."""
-        return network.engine == self._networks.own_name
+        return network.engine == self._networks.own_name  # both are peer IDs
 
     def _network_of(self, pool: Pool) -> Network:
         """The isolated network of a pool; if that is gone, the only network with the same subnet.
@@ -170,22 +178,23 @@ class Ipam:
             return same_subnet[0]
 
     async def _allocate_former(self, network: Network, pool: Pool, container_name: str) -> IPv4Address | None:
-        """The address of the container that the requester succeeds; None if there is none, or it is taken.
+        """If Docker asks for a successor, allocate its predecessor's address. None if the container has no
+        predecessor, or that address is taken.
 
-        The requester is the container for which Docker asks. While Docker starts, its API does not respond,
-        so the predecessor is only a ``guess``. A guess is not recorded as a succession. So the container can
-        be quarantined until other hosts have dropped the names of the address's previous holder.
+        While Docker itself starts, its API does not respond, so the predecessor is only a ``guess``. A guess
+        is not recorded as a succession. So the container can be quarantined until other hosts have dropped
+        the names of the address's previous holder.
         """
         if self._former is None or self._requester is None:
             return None
-        holders = self._former.holders(network, pool.part)
-        released = [last for last in holders if self._is_released(IPv4Address(last.address))]
+        last_holders = self._former.holders(network, pool.part)  # the last container at each address
+        released = [last for last in last_holders if self._is_released(IPv4Address(last.address))]
         guess = await self._requester.starting_with_engine(released, container_name)
         predecessor = guess or await self._requester.predecessor(network, released, container_name)
         if predecessor is None:
             return None
         wanted = IPv4Interface((predecessor.address, pool.part.prefixlen))
-        if wanted.ip in self._abandoned:
+        if wanted.ip in self._abandoned:  # it is still allocated, to its previous ident
             await self.free(wanted.ip, pool)
         addresses, is_creator = self._networks.addresses, self._is_creator(network)
         if not await _in_time(addresses.allocate_again(network, _new_ident(), wanted, is_creator)):
@@ -209,8 +218,8 @@ class Ipam:
     async def claim(self, address: IPv4Address, subnet: IPv4Network, network: Network = SHARED) -> None:
         """Allocate an address that a user or Docker chose. Raises UserError if it is in use.
 
-        The request does not tell the two apart. That is decided when the address becomes idle: the plugin
-        keeps it only if a container is configured with it (``--ip``), and otherwise calls ``free_idle``.
+        The request does not say who chose it. That matters only when the address becomes idle: the plugin
+        keeps it if a container is configured with it (``--ip``), and otherwise calls ``free_idle``.
         """
         ident = CHOSEN + secrets.token_hex(8)
         try:
@@ -303,7 +312,8 @@ class Ipam:
         return self.holder(address) == ident and not is_idle
 
     def set_idle(self, used: Container[IPv4Address]) -> None:
-        """Find the chosen addresses that are not ``used``, and remove their names.
+        """Sort the allocated addresses that are not ``used``: chosen addresses become idle and lose their
+        names, and dynamic addresses become ``_abandoned``.
 
         A restart of the daemon or of Docker can lose their release. This does not wait for the disk, because
         the daemon must start even if it is full.
@@ -323,7 +333,10 @@ class Ipam:
                 self._addresses.release(ident, None)
 
     async def release_if_unused(self, holder: str, interface: IPv4Interface) -> None:
-        """Free an idle address because a container on this host asks for it."""
+        """Free the idle address of ``holder``, because a container on this host asks for ``interface``.
+
+        This is one of the ``release_handlers``, which are called for holders of every kind.
+        """
         if not holder.startswith(CHOSEN):
             return
         for address in [address for address, ident in self.held().items() if ident == holder]:
@@ -357,7 +370,10 @@ class Ipam:
         return next(outside, held[0].ip)
 
     async def _gateway(self, wanted: IPv4Address | None, pool: Pool) -> IPv4Address:
-        """Reserve the address of the gateway, unless it is in use already, for example by a router."""
+        """The gateway of a new network; without ``wanted``, the subnet's own address, for "no gateway".
+
+        On the shared network, this reserves ``wanted``, unless it is in use already, for example by a router.
+        """
         if wanted is None or pool.isolated:
             return wanted or pool.subnet.network_address
         if wanted not in pool.subnet:

@@ -45,13 +45,13 @@ class Finisher:
         self._networks, self._resolver = networks, resolver
         self.naming = InterfaceNaming(networks, prefix)
         self.hosts_files = MappedAddresses(containers.inventory, networks)
-        self.ports = PortRedirects(containers, resolver, self.default_route_moved)
+        self.ports = PortRedirects(containers, resolver, default_route_moved=self.default_route_moved)
         self.shared_routes: dict[str, IPv4Network] = {}
-        """By host-side veth: a route to the host that ``finish_interface`` must still add. The driver does
-        not leave such a route to Docker, which would refuse it as a duplicate."""
+        """By host-side veth: a route to the host that another interface of the container has too. Docker
+        would refuse it as a duplicate, so the driver puts it here, and ``finish_interface`` adds it."""
         self._rechecks = Rechecks("the interface at")  # in messages, the veth's name follows
         containers.inventory.listeners.append(self._container_changed)
-        containers.veths.events.disturbed.subscribe(
+        containers.veths.events.disturbed.subscribe(  # for example, an interface was set down and up
             Subscriber.DOCKER_FINISHER,
             lambda endpoint: self._rechecks.request(self._restore_gateway_route, endpoint.veth),
         )
@@ -65,8 +65,9 @@ class Finisher:
         self.hosts_files.correct(endpoint)
         await self.naming.finish(endpoint, wait=True)
         if (route := self.shared_routes.pop(endpoint.veth, None)) is not None:
-            await self._veths.moved_interfaces.complete(endpoint.veth)
-            await self._veths.send_inside(endpoint, partial(on_link_route, network=route, yielding=True))
+            await self._veths.moved_interfaces.complete(endpoint.veth)  # waits for Docker to set it up
+            append_route = partial(on_link_route, network=route, yielding=True)  # behind the existing route
+            await self._veths.send_inside(endpoint, append_route)
 
     async def before_first_process(self, endpoint: Endpoint) -> None:
         """Finish the hosts file, interface name, ports and multicast route while Docker waits for the driver.
@@ -91,8 +92,10 @@ class Finisher:
 
     def _container_changed(self, before: ContainerInfo | None, after: ContainerInfo | None) -> None:
         self.finish_container(after)
-        if after is None or (before and before.interfaces) == after.interfaces:
-            return  # it was removed, or its interfaces are unchanged
+        if after is None:  # it was removed
+            return
+        if before is not None and before.interfaces == after.interfaces:
+            return
         has_other_driver = any(self._veths.endpoints.at(each.veth) is None for each in after.interfaces)
         if len(after.interfaces) > 1 and has_other_driver:
             for endpoint in self._containers.inventory.endpoints_of(after):
@@ -120,7 +123,7 @@ class Finisher:
         """After a link was down, route the gateway's address over the container's first-ranked network again.
 
         All tulle networks have the same gateway address, so `ip route add default` would otherwise choose
-        another network.
+        another network. The ranking is Docker's: its first network with egress has the default route.
         """
         endpoint = self._veths.endpoints.at(veth_name)
         if endpoint is None or self._resolver is None:
@@ -144,17 +147,21 @@ class Finisher:
         return dockers_mac not in ("", endpoint.mac) or bool(self._containers.networks.outdated_mac(endpoint))
 
     async def _correct_mac(self, veth_name: str) -> float | None:
-        """Set the right MAC address. This cannot be earlier: Docker 28 fails the start if it changes during
+        """Correct both cases of ``_has_wrong_mac``.
+
+        This must wait until the container runs: Docker 28 fails the start if the MAC address changes during
         the setup (``advertiseAddrs`` in moby's libnetwork/osl/interface_linux.go).
 
         Returns the seconds until a retry, or None if nothing is left to do.
         """
-        await renumber(self._containers, filter(None, [self._veths.endpoints.at(veth_name)]))
+        # First update ``endpoint.mac`` if its network number is outdated. Then set it on the interface.
+        current = self._veths.endpoints.at(veth_name)
+        await renumber(self._containers, [] if current is None else [current])
         async with self._veths.locked(veth_name) as endpoint:
             index = await veth.index_inside(veth_name)  # of the interface in the container
             if endpoint is None or not endpoint.container.reference or index is None:
-                return None
-            if not index:  # the link is down
+                return None  # the endpoint or its veth is gone, or its namespace is not known
+            if index == 0:  # the link is down
                 return RETRY_DELAY
             work, changed = partial(change_mac, index, endpoint.mac), False
             try:
@@ -165,6 +172,8 @@ class Finisher:
             except OSError as error:
                 if error.errno != errno.ENODEV:  # Docker has taken the interface back
                     raise
-        if changed:  # the kernel has dropped any neighbour entry that was added meanwhile
+        # The change makes the kernel drop all neighbour entries. ``change_mac`` restores the permanent ones,
+        # but misses any that was added meanwhile.
+        if changed:
             await self._veths.moved_interfaces.complete(veth_name)
         return None

@@ -28,7 +28,7 @@ class Pool(msgspec.Struct, frozen=True):
 
     @property
     def ident(self) -> str:
-        """The pool's id for Docker."""
+        """The pool's id for Docker: ``SUBNET [PART [ISOLATED]]``."""
         if self.isolated:
             return f"{self.subnet} {self.part} {self.isolated}"
         return str(self.subnet) if self.part == self.subnet else f"{self.subnet} {self.part}"
@@ -40,7 +40,8 @@ def parse_pool(ident: str) -> Pool:
     if len(words) > 3 or (len(words) == 3 and not _ID.match(words[2])):
         raise UserError(f"{ident[:60]!r} is not a pool of tulle")
     subnets = [plugin_messages.subnet(word) for word in words[:2]]
-    return Pool(subnets[0], subnets[-1], *words[2:])
+    isolated = words[2] if len(words) == 3 else ""
+    return Pool(subnet=subnets[0], part=subnets[-1], isolated=isolated)  # by default, the part is the subnet
 
 
 def choose_pool(
@@ -59,7 +60,7 @@ def choose_pool(
     subnet = plugin_messages.subnet(request.pool) if request.pool else default
     if creating is not None and creating.range == subnet:
         return Pool(subnet, subnet, creating.id)
-    if subnet.network_address.is_unspecified:
+    if subnet.network_address.is_unspecified:  # such as 0.0.0.0/24, which asks for any subnet of that size
         raise UserError(
             f"--ipam-driver tulle cannot choose a subnet by size ({subnet}); give one inside {whole}"
         )
