@@ -62,7 +62,7 @@ class LaunchOptions(ProxyOptions):
     peers: tuple[str, ...] = ()
     resume: bool = False
     password: str | None = field(default=None, repr=False)
-    invitation: Invitation | None = None
+    invitation: Invitation | None = None  # a join token
     unauthenticated: bool = False  # permits a first start without credentials; credentials take precedence
     name: PeerName | None = None  # None: the saved peer ID, or a random ID at the first start
     nickname: str = field(default_factory=lambda: socket.gethostname() or "localhost")
@@ -111,10 +111,12 @@ class LaunchOptions(ProxyOptions):
     # The remaining fields are not flags. tulle derives them.
     settings_problems: tuple[str, ...] = ()  # lines of the settings file without their intended effect
     is_upgraded: bool = False  # the host first started with 0.15 or older; the daemon reads it from its state
-    awaits_port_limits: bool = False  # a new host that has not learned its cluster's ``PORT_LIMITS`` yet
+    # A new host that has not learned its cluster's ``published_addresses`` and ``published_ports`` yet.
+    awaits_port_limits: bool = False
     # The value of ``--http-addr`` if it is not opened, because it would need ``--insecure-listeners``.
     closed_http_addr: ListenAddress | None = None
-    trusts_no_subnet: bool = False  # ``trusted_subnets`` was given, and is empty
+    # ``trusted_subnets`` was given, and is empty. That overrides the subnets that ``cluster encrypt`` saved.
+    trusts_no_subnet: bool = False
     given: frozenset[str] = field(default=frozenset(), compare=False)  # the flags that were given
     # On a Kubernetes node, the daemon replaces ``ipalloc_range`` and ``ipalloc_init``. These two fields keep
     # what the user gave; None if the flag was not given.
@@ -279,7 +281,9 @@ LISTS: Mapping[str, Callable[[str], Any]] = {
 }
 """The flags that are lists, each with the parser of one item."""
 _DERIVED = ("settings_problems", "is_upgraded", "awaits_port_limits", "trusts_no_subnet")
-"""Fields that ``parse_options`` accepts, although they are not flags that users can give."""
+"""The derived fields that ``parse_options`` accepts in its input, although users cannot give them as flags.
+It computes the other derived fields itself.
+"""
 
 SWITCHES = tuple(
     field.name for field in fields(LaunchOptions) if field.type is bool and field.name not in _DERIVED
@@ -303,7 +307,8 @@ def parse_options(raw: Raw) -> LaunchOptions:
     _check_together(options, given)
     address = options.http_addr
     if isinstance(address, TcpAddress) and not (address.local_only or options.insecure_listeners):
-        return replace(options, http_addr=None, closed_http_addr=address)  # see ``closed_listeners``
+        # Other machines could control this host, so the listener stays closed: see ``closed_listeners``.
+        return replace(options, http_addr=None, closed_http_addr=address)
     return options
 
 
@@ -322,6 +327,7 @@ def closed_listeners(options: LaunchOptions) -> list[FlagError]:
         closed.append(FlagError("http_addr", text))
     is_on_tcp = not options.no_proxy and any(isinstance(each, TcpAddress) for each in options.proxy_listen)
     has_tls_without_ca = options.has_tls_options and not options.tlscacert  # so no client can be verified
+    # ``may_admit_anybody``: the user has chosen that TCP clients need no certificate.
     if is_on_tcp and has_tls_without_ca and not options.may_admit_anybody:
         text = "every TCP client would be root; add --tlsverify and --tlscacert, or --insecure-listeners"
         closed.append(FlagError("proxy_listen", text))

@@ -11,8 +11,9 @@ Failure is decided by the number of unanswered echoes from several ticks, and no
 was stalled raises no false alarm. Each echo counts as missed from the moment it is sent, until any reply
 resets the count.
 
-If this host is *cut off*, it watches the whole cluster, but reaches no relay. Echoes over relays are then
-counted as missed without being sent. When a relay is back, the count restarts, because routes must converge.
+This host is *cut off* if it reaches no relay: the mesh has no routes, and no former neighbour answers. It
+then watches the whole cluster, and counts the echoes over relays as missed without sending them. When a relay
+is back, those counts restart, because routes must converge.
 """
 
 import math
@@ -82,7 +83,7 @@ class FailureDetector:
         self._due = DueTimes[ShortId]()
         self._was_cut_off = False  # when echoes were last due
         self.has_routes = True
-        """Whether the mesh has a route to any host."""
+        """Whether the mesh has a route to any host. The VXLAN transport sets it with the targets."""
         self._events: list[Answered | Unanswered] = []
 
     def set_targets(self, targets: Mapping[ShortId, bool], suspects: Set[ShortId], now: float) -> None:
@@ -119,6 +120,7 @@ class FailureDetector:
         echoes = []
         for short_id in due:
             target = self._targets[short_id]
+            # Check before sending, so that the last echo has had its time for a reply.
             if target.missed >= target.limit and not target.failed:
                 target.failed = True
                 self._events.append(Unanswered(short_id))

@@ -16,7 +16,7 @@ class Directory:
 
     Host names (``nicknames``) normally come from the mesh. But a host that is gone can still own ranges, and
     messages to users should show its name. So peers also send each other the host names of the ring's owners,
-    and store them on disk.
+    and store them on disk. A name from the mesh takes precedence over a learned name.
     """
 
     def __init__(self, me: PeerName) -> None:
@@ -28,8 +28,8 @@ class Directory:
         self._stored_owners: frozenset[PeerName] = frozenset()  # the argument of that call
         self.reachable: frozenset[PeerName] = frozenset()
         self.natives: frozenset[PeerName] = frozenset()  # the peers that run tulle, not Weave Net
-        self.ephemeral = EphemeralPeers()
-        self.absences = Absences()
+        self.ephemeral = EphemeralPeers()  # the ephemeral hosts, and the host that reclaims their blocks
+        self.absences = Absences()  # how long each unreachable peer has been away
         self.neighbours_with: Callable[[str], Set[PeerName]] = lambda _: frozenset()
         """Returns the neighbours that have announced the given feature in their handshake."""
 
@@ -51,7 +51,7 @@ class Directory:
         """Set what the mesh knows now."""
         self.absences.reachable_changed(self.reachable, reachable, mono)
         self.reachable, self.natives = reachable, natives
-        self._learned |= self._mesh_names
+        self._learned |= self._mesh_names  # keeps the names of the peers that the mesh drops now
         if nicknames == self._mesh_names:
             return
         self._changed = True
@@ -62,14 +62,15 @@ class Directory:
 
         A peer that is neither an owner nor in the mesh is forgotten, because no message mentions it.
         """
-        known = owners.union(self._mesh_names)
-        self.absences.track_owners(owners - self.reachable - {self.me}, known, mono)
-        for peer in self._learned.keys() - known:
+        remembered = owners.union(self._mesh_names)
+        absent_owners = owners - self.reachable - {self.me}
+        self.absences.track_owners(absent_owners, remembered, mono)
+        for peer in self._learned.keys() - remembered:
             del self._learned[peer]
 
     def learn(self, nicknames: Mapping[PeerName, str]) -> None:
         """Add host names that another peer sent."""
-        if nicknames.items() <= self._learned.items():
+        if nicknames.items() <= self._learned.items():  # nothing is new
             return
         for peer, text in nicknames.items():
             if peer in self._learned or len(self._learned) < MAX_LEARNED:
@@ -83,7 +84,7 @@ class Directory:
 
     def names_to_store(self, owners: frozenset[PeerName]) -> dict[PeerName, str] | None:
         """Host names of these owners to store; None if the stored names are current."""
-        if not self._changed and owners is self._stored_owners:
+        if not self._changed and owners is self._stored_owners:  # saves the comparison below
             return None
         self._changed, self._stored_owners = False, owners
         names = {owner: self.nickname(owner) for owner in owners if self.nickname(owner)}

@@ -3,6 +3,9 @@
 For each wanted range one peer is asked at a time, chosen at random among the reachable owners and weighted by
 the free addresses that they report. After a denial the next owner is asked. A request has failed when every
 owner has denied it. While an owner is unreachable or has not responded, the request stays open.
+
+A denial arrives in two messages: the denial itself (``denial_received``), and then the peer's ring
+(``ring_received``). Only the second makes it final (``denied``).
 """
 
 from collections.abc import Callable
@@ -62,12 +65,13 @@ class SpaceRequests:
 
         Returns True while the request is open, and False once every owner has denied it.
         """
-        free = self.donors(wanted, ring)
+        donors, reachable = self.donors(wanted, ring), self.peers.reachable
         query = self._queries.setdefault(wanted, _Query())
-        if query.asked in free and query.asked in self.peers.reachable and now.mono < self._retry_at(query):
+        can_respond = query.asked in donors and query.asked in reachable
+        if can_respond and now.mono < self._retry_at(query):
             return True  # its response may still come
         candidates = {
-            peer: free[peer] for peer in free if peer in self.peers.reachable and peer not in query.denied
+            peer: free for peer, free in donors.items() if peer in reachable and peer not in query.denied
         }
         if candidates:
             query.asked, query.asked_at = self._choose(candidates, query.attempts), now.mono
@@ -75,7 +79,7 @@ class SpaceRequests:
             self.send(query.asked, wanted, now)
             return True
         query.asked = None
-        if all(peer in query.denied and peer in self.peers.reachable for peer in free):
+        if all(peer in query.denied and peer in reachable for peer in donors):
             del self._queries[wanted]
             return False
         return True  # an unreachable owner may have space
@@ -88,9 +92,10 @@ class SpaceRequests:
 
     def is_out_of_reach(self, wanted: Range, ring: Ring) -> bool:
         """Whether only unreachable peers can have free addresses in the range."""
-        free = self.donors(wanted, ring)
-        reachable = free.keys() & self.peers.reachable
-        return free.keys() != reachable and not any(free[peer] for peer in reachable)
+        free_by_donor = self.donors(wanted, ring)
+        reachable = free_by_donor.keys() & self.peers.reachable
+        some_are_unreachable = free_by_donor.keys() != reachable
+        return some_are_unreachable and not any(free_by_donor[peer] for peer in reachable)
 
     def denial_received(self, peer: PeerName, wanted: Range) -> None:
         """Note a denial. It applies only when the peer's ring follows (``ring_received``), because the peer

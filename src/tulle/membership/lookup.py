@@ -1,4 +1,9 @@
-"""Finds the host that a user means by a host name, peer ID or key fingerprint, in the membership ``View``."""
+"""Finds the host that a user means by a host name, peer ID or key fingerprint, in the membership ``View``.
+
+``view.hosts`` has the current and former permanent hosts by key, and ``view.present`` the keys of the current
+members. ``called`` matches the user's text against each host's three ``_names``. A peer ID or a fingerprint
+takes precedence over a host name.
+"""
 
 from tulle.errors import UserError
 from tulle.membership.host_key import fingerprint
@@ -32,12 +37,13 @@ def find_ephemeral(view: View, text: str) -> PeerName | None:
     # A permanent host's fingerprint never means an ephemeral host: a sponsor can put any key into a lease.
     if text.lower() in map(fingerprint, view.hosts):
         return None
-    names = {
+    ephemeral_names = {
         name: (host.nickname, format_name(name), fingerprint(host.lease.key))
         for name, host in view.ephemeral.items()
     }
     # Permanent hosts are matched too, so that a name that both kinds of hosts have is reported as ambiguous.
-    matches = called(text, names | {name: _names(view, key) for name, key in view.keys.items()})
+    permanent_names = {name: _names(view, key) for name, key in view.keys.items()}
+    matches = called(text, ephemeral_names | permanent_names)
     if view.ephemeral.keys().isdisjoint(matches):
         return None
     if len(matches) > 1:

@@ -13,6 +13,9 @@ A revocation lists the hosts that stay trusted, by their *marks*: the start of t
 
 A statement's ``knew`` lists the revocations that its signer knew of, and its ``slot`` is the key that it is
 about. A ``Revoked`` is one revocation: the host ``by`` revokes the host ``key``.
+
+A revocation is *void* if its author is not trusted. If hosts revoke each other, the *senior* host wins, which
+has joined first and has the lower ``seniority.rank``. The operator's *owner key* outranks every host.
 """
 
 from collections.abc import Iterable, Mapping, Sequence, Set
@@ -128,7 +131,9 @@ class View(msgspec.Struct, frozen=True):
     def key_of(self, name: PeerName) -> bytes | None:
         """The key of the permanent or ephemeral host with this peer ID."""
         host = self.ephemeral.get(name)
-        return self.keys.get(name) if host is None or host.lease.ended else host.lease.key
+        if host is not None and not host.lease.ended:
+            return host.lease.key
+        return self.keys.get(name)
 
     @property
     def coordinator(self) -> PeerName | None:
@@ -141,6 +146,7 @@ class View(msgspec.Struct, frozen=True):
         left = {key for key, host in self.descriptions.items() if host.gone} - self.sets.revoked.keys()
         expelled_or_removed = self.hosts.keys() & (self.sets.known - self.present - left)
         names = {self.hosts[key].name for key in expelled_or_removed}.union(self.ephemeral)
+        # Drop the peer IDs that a present member or a running lease has now.
         return frozenset(name for name in names if self.key_of(name) is None)
 
     def outdated(self) -> Set[bytes]:
@@ -175,7 +181,8 @@ def compute_members(
     known = _reachable(own, admitted)
     authors = known | {seniority.owner}  # the owner key is no host, but may revoke
     ignored = set(without)
-    signed = [
+    # The revocations are narrowed down in three steps: relevant, within the limits, and valid.
+    relevant = [
         revocation
         for revocation in map(revocation_of, statements.of(REVOCATION))
         if revocation.by in authors
@@ -183,10 +190,10 @@ def compute_members(
         and revocation.key != revocation.by
         and revocation not in ignored
     ]
-    readable = (revocation for revocation in signed if revocation.is_readable)
-    revocations = considered(readable, seniority.rank)  # limits their number
-    valid = valid_revocations(revocations, admitted, seniority.rank, seniority.owner)
-    confirmed = confirmed_revocations(signed, valid)  # see ``MemberSets.confirmed``
+    readable = (revocation for revocation in relevant if revocation.is_readable)
+    within_limits = considered(readable, seniority.rank)  # so that a compromised host cannot exhaust the CPU
+    valid = valid_revocations(within_limits, admitted, seniority.rank, seniority.owner)  # as ``in_force``
+    confirmed = confirmed_revocations(relevant, valid)  # see ``MemberSets.confirmed``
     # Later entries overwrite earlier ones. So if a host was revoked several times, the first valid
     # revocation names its revoker.
     revoked = {revocation.key: revocation.by for revocation in (*confirmed, *reversed(valid))}
@@ -198,7 +205,7 @@ def compute_members(
         revoked=revoked,
         overruled={
             revocation.key: revocation.by
-            for revocation in revocations
+            for revocation in within_limits
             if revocation not in valid and revocation.key in members
         },
         in_force=valid,
@@ -244,8 +251,8 @@ def revocation_of(statement: Statement) -> Revoked:
     """The content of a revocation statement, in the form that ``revocations`` uses."""
     if (content := read(statement, Revocation)) is None:
         return Revoked(statement.signer, statement.slot, frozenset(), is_readable=False)
-    stay, knew = frozenset(split(content.stay)), frozenset(split(content.knew))
-    return Revoked(statement.signer, statement.slot, stay, knew)
+    still_trusted, knew = frozenset(split(content.stay)), frozenset(split(content.knew))
+    return Revoked(statement.signer, statement.slot, still_trusted, knew)
 
 
 def _reachable(start: bytes, admissions: Iterable[Admitted]) -> set[bytes]:
@@ -262,7 +269,7 @@ def _reachable(start: bytes, admissions: Iterable[Admitted]) -> set[bytes]:
 
 
 def times_removed(statements: Statements, members: Set[bytes], key: bytes) -> int:
-    """How often this host has left or was removed."""
+    """How often the host with this key has left or was removed: the highest count that a member signed."""
     removals = contents(statements, REMOVAL, Removal)
     admissions = contents(statements, ADMISSION, Admission)
     counts = [(signed, removal.number or 1) for signed, removal in removals]  # 0.3.3 did not number them
@@ -306,12 +313,12 @@ def _password_in_force(statements: Statements, sets: MemberSets) -> CurrentPassw
 
     No revoked host can read such a password.
     """
-    fit = [
+    candidates = [
         CurrentPassword(statement.version, content)
         for statement, content in contents(statements, PASSWORD, Password)
         if statement.signer in sets.members and sets.is_informed(known_revocations(content))
     ]
-    return max(fit, key=lambda found: (found.generation, found.content.ident), default=None)
+    return max(candidates, key=lambda found: (found.generation, found.content.ident), default=None)
 
 
 def _changes_digest(sets: MemberSets, password: CurrentPassword | None) -> bytes:

@@ -11,6 +11,9 @@ After that, the names are *dormant*:
   server.
 - The addresses of any other host may be reused. Its dormant names do not resolve, and are forgotten after
   ``SEARCH`` seconds.
+
+The time limits are in ``mesh.outages``: ``RESTART`` outlasts the restart of a daemon, ``SILENCE`` a short
+underlay outage, and ``SEARCH`` nearly every outage. ``topology`` has the peers whose daemons are in the mesh.
 """
 
 import math
@@ -72,6 +75,7 @@ class AbsentHosts:
         self._hosts = {peer: AbsentHost(host.entries(peer), host.ipv6) for peer, host in saved.items()}
         # For the hosts whose names resolved when the previous daemon stopped cleanly: the time of that stop.
         self._stopped = {peer: host.stopped for peer, host in saved.items() if host.stopped is not None}
+        # Queries keep preferring other hosts to those that had failed at that time.
         self._directory.set_failed(frozenset(peer for peer, host in saved.items() if host.failed))
         self._permanent: Container[PeerName] = frozenset()
         self._is_learning = False
@@ -109,7 +113,10 @@ class AbsentHosts:
         return key.origin in self._hosts and key.address in self._hosts[key.origin].ipv6
 
     def keep(self, peer: PeerName, entries: Iterable[Entry], now: Instant) -> None:
-        """Resolve these entries of a host without a daemon. They replace its dormant entries."""
+        """Resolve these entries of a host without a daemon. They replace its dormant entries.
+
+        ``entries`` may be a view of those dormant entries, so their dict is replaced instead of cleared.
+        """
         host = self._hosts.setdefault(peer, AbsentHost())
         if not host.state.resolves:
             host.entries = {}
@@ -164,10 +171,8 @@ class AbsentHosts:
                 host.until = min(host.until, now.mono + RESTART)
         expired = [(peer, host) for peer, host in self._hosts.items() if host.until <= now.mono]
         for peer, host in expired:
-            is_quick_restart = False
-            if host.state is State.RESTORED:
-                stopped_at = self._stopped.pop(peer, math.inf)  # infinite unless the stop was clean
-                is_quick_restart = abs(now.wall - stopped_at) <= SILENCE
+            stopped_at = self._stopped.pop(peer, None) if host.state is State.RESTORED else None
+            is_quick_restart = stopped_at is not None and abs(now.wall - stopped_at) <= SILENCE
             if is_quick_restart:  # resolve what the previous daemon resolved
                 self.keep(peer, host.entries.values(), now)
             elif host.state in (State.RESTORED, State.RESOLVING):
@@ -176,7 +181,7 @@ class AbsentHosts:
                 self._update_last_resort([peer])
             elif host.last_resort and peer not in topology:
                 host.until = now.mono + SEARCH  # a last resort stays until its host returns
-            else:
+            else:  # it has returned, or its dormant names are not the last resort
                 self.forget(peer)
 
     def next_deadline(self) -> float:
@@ -192,11 +197,12 @@ class AbsentHosts:
             entries = [entry for entry in self._table.of_origin(peer) if entry.live]
             is_dormant = not entries and not self.resolves(peer)
             # Dormant names are outdated if their host's daemon is back, and announces none.
-            if peer in self._hosts and not (is_dormant and peer in topology):
+            is_outdated = is_dormant and peer in topology
+            if peer in self._hosts and not is_outdated:
                 entries += self._hosts[peer].entries.values()
             if entries:
                 host = saved[peer] = SavedHost.of(entries, self._with_ipv6(entry.key for entry in entries))
-                if stopped is not None and not is_dormant:
+                if stopped is not None and not is_dormant:  # a quick restart resolves these names again
                     host.stopped, host.failed = stopped, peer in self._directory.failed
         return saved
 

@@ -1,8 +1,9 @@
 """Keeps the cluster from using up the 31 subnets that Docker chooses from by default.
 
 Docker chooses the subnet of a new network before it calls the driver (``Controller.NewNetwork`` in moby 28's
-libnetwork, from ``localScopeDefaultNetworks``), and each subnet that any host uses is reserved on all hosts.
-So the whole cluster shares Docker's 15 large subnets (/16) and 16 small subnets (/20).
+libnetwork, from ``localScopeDefaultNetworks``). If any host uses a subnet, all hosts *reserve* it, which
+keeps their engines from choosing it. So the whole cluster shares Docker's 15 large subnets (/16) and 16 small
+subnets (/20).
 
 When at most 16 subnets are free, they are *scarce*. tulle then leaves the small subnets to the hosts' own
 bridge networks: it stops reserving them, so bridges on different hosts may have the same subnet. If Docker
@@ -54,7 +55,8 @@ def overlapped(taken: Iterable[IPv4Network]) -> set[IPv4Network]:
     positions: set[int] = set()
     for subnet in taken:
         first, last = int(subnet.network_address), int(subnet.broadcast_address)
-        if last >= _FIRSTS[0] and subnet.prefixlen:
+        is_below_dockers, is_default_route = last < _FIRSTS[0], subnet.prefixlen == 0
+        if not (is_below_dockers or is_default_route):
             # Docker's subnets that end at or after ``first``, and begin at or before ``last``.
             positions.update(range(bisect_left(_LASTS, first), bisect_right(_FIRSTS, last)))
     return {DOCKER[position] for position in positions}

@@ -12,7 +12,8 @@ _TEXTS = frozenset((bytes, bytearray, str))
 _ATOMS = frozenset((int, float, bool, type(None)))
 _BYTES_PER_OBJECT = 64
 
-_BASE, _PER_HOST, _PER_PATH, _PER_ENTRY = 1000, 370, 500, 30  # allowances, in objects
+_BASE, _PER_HOST, _PER_PATH, _PER_ENTRY = 1000, 370, 500, 30
+"""The terms of ``memory_limit``, in the unit of ``memory_objects``."""
 
 
 def memory_limit(daemon: Daemon, hosts: int, waiting: int) -> int:
@@ -35,9 +36,9 @@ def memory_objects(node: object) -> int:
     Every 64 bytes of a string count as one more element. Objects of the simulator are not counted.
     """
     seen: set[int] = set()
-    total, waiting = 0, [node]
-    while waiting:
-        value = waiting.pop()
+    total, unvisited = 0, [node]
+    while unvisited:
+        value = unvisited.pop()
         kind: Any = type(value)
         if kind in _ATOMS or id(value) in seen:
             continue
@@ -48,7 +49,7 @@ def memory_objects(node: object) -> int:
         is_collection, read_contents = _reader(kind)
         inside = read_contents(value)
         total += len(inside) if is_collection else 0
-        waiting += inside
+        unvisited += inside
     return total
 
 

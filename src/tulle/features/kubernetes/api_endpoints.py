@@ -29,11 +29,11 @@ class ApiEndpoints:
     def __init__(self, client: Client, firewall: Firewall) -> None:
         self._firewall = firewall
         self.changed: Callable[[], None] = lambda: None  # called when the backends have changed
-        self.watch = Watch(client, _PATH, EndpointSlice, lambda _: self.changed(), "kubernetes")
+        self.watch = Watch(client, _PATH, EndpointSlice, changed=lambda _: self.changed(), name="kubernetes")
 
     def local(self) -> tuple[Address, int] | None:
         """The address and port of the API server on this node; None if it runs elsewhere."""
-        found = self.watch.only or EndpointSlice()
+        found = self.watch.only or EndpointSlice()  # empty if the object is missing, or not listed yet
         listed = {parse_ip_address(text) for endpoint in found.endpoints or () for text in endpoint.addresses}
         own = all_addresses() & listed
         return (own.pop(), found.ports[0].port) if own and found.ports else None
@@ -46,11 +46,14 @@ class ApiEndpoints:
             return []
         address, port = local
         pods = gateway.inside if address.version == 4 else subnet_with_prefix(gateway.inside)
+        # The first packet of a pod's connection, as the fields that firewall rules can match.
         packet = new_connection("tcp", port, address.version) | {Field.INCOMING: gateway.bridge}
         packet |= {Field.SOURCE: addresses(pods), Field.DESTINATION: single(int(address))}
         problems = []
         for table in self._firewall.foreign.tables:
-            for base in table.base_chains if table.family in FAMILIES_OF[packet[Field.FAMILY]] else ():
+            if table.family not in FAMILIES_OF[packet[Field.FAMILY]]:  # it does not see this IP version
+                continue
+            for base in table.base_chains:
                 if base.hook == "input" and table.drops(base, packet):
                     remedy = f"accept TCP port {port} from {pods} on the interface {gateway.bridge} there"
                     if any(chain.startswith("ufw") for chain in table.chains):

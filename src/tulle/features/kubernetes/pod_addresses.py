@@ -40,9 +40,10 @@ def next_address(
     """A free address that is not avoided; None if there is none.
 
     The search begins after ``last``, the address of the previous pod, and wraps around to the subnet's start.
+    ``first_free`` returns the address that IPAM would allocate in a range, but does not allocate it.
     """
     middle = min(max(last + 1, subnet.start), subnet.end)
-    unsearched = [Range(subnet.start, middle), Range(middle, subnet.end)]
+    unsearched = [Range(subnet.start, middle), Range(middle, subnet.end)]  # a stack: the last is next
     while unsearched:
         within = unsearched.pop()
         if within.size > 0 and (found := first_free(within)) is not None:
@@ -74,7 +75,7 @@ class PodAddresses:
             addresses.release(holder, None)
 
     async def choose(self, subnet: IPv4Network, pod: str = "") -> IPv4Address:
-        """A free address for the pod with this key, or for the node. Waits without a timeout."""
+        """A free address for a pod (``namespace/name``), or for the node (""). Waits without a timeout."""
         allocator = self._core.addresses.allocator
         is_avoided = partial(self._is_avoided, pod)
         while True:
@@ -89,7 +90,8 @@ class PodAddresses:
             with suppress(TimeoutError):
                 async with asyncio.timeout(_SPACE_TIMEOUT):
                     has_space = await self._request_space(subnet, is_avoided)
-                    # Always yield to the event loop, because ``_request_space`` may not have.
+                    # Without space, pause before the next search. Even with space, yield to the event loop,
+                    # because ``_request_space`` may not have.
                     await asyncio.sleep(0 if has_space else 1)
 
     @contextmanager

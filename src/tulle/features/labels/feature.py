@@ -27,6 +27,10 @@ def check_labels(container: ContainerInfo, is_connected: bool) -> list[Unapplied
     """The tulle labels of one container that have no effect, each with the reason and a remedy.
 
     ``is_connected``: whether the container is on a tulle network.
+
+    Only the labels that the user has set apply (``labels.own``), not those of the image. ``labels.error``
+    says why the two cannot be told apart: either the image cannot be read, which leaves the labels
+    ``undecided``, or the container's labels themselves are ``unreadable``.
     """
     labels, name = container.labels, container.shown
     if labels.error and (is_connected or any(map(is_for_tulle, labels.undecided))):
@@ -43,7 +47,7 @@ def check_labels(container: ContainerInfo, is_connected: bool) -> list[Unapplied
             found.append(Unapplied(subject, "is unknown", f"write {nearest(key)}, and {RECREATE}"))
         elif not is_connected and (value or key != PUBLISH):  # an empty list of ports needs no network
             found.append(_not_connected(subject, container))
-        elif key == SINGLE_ADDRESS and labels.is_on(key) is None:
+        elif key == SINGLE_ADDRESS and labels.is_on(key) is None:  # None: not a boolean
             reason = f"has the invalid value {value[:40]!r}"
             found.append(Unapplied(subject, reason, f"write true or false, and {RECREATE}"))
     return found

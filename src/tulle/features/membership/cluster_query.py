@@ -47,13 +47,21 @@ def ask(peer: str, port: int, password: bytes | None, invitation: Invitation | N
     cannot be read.
     """
     rng, target = random.SystemRandom(), parse_target(peer)
+    query = {QUERY: "1"}
     session: HostKeySession | WeaveSession
-    if password is None and invitation is None:
-        session = WeaveSession(True, {QUERY: "1"}, None, rng.randbytes(32))
+    if password is None and invitation is None:  # an unauthenticated cluster uses Weave Net's handshake
+        session = WeaveSession(outbound=True, features=query, password=None, private_key=rng.randbytes(32))
     else:
         name, key = PeerName(rng.randrange(1, 1 << 48)), HostKey.from_seed(rng.randbytes(SEED_SIZE))
-        members = MembersChannel(ThisHost(key, name, "", password, invitation), rng)
-        session = HostKeySession(True, {QUERY: "1"}, members.gatekeeper, rng.randbytes(32), name)
+        throwaway_host = ThisHost(key, name, nickname="", password=password, invitation=invitation)
+        members = MembersChannel(throwaway_host, rng)  # its gatekeeper gives the handshake our credentials
+        session = HostKeySession(
+            outbound=True,
+            features=query,
+            members=members.gatekeeper,
+            private_key=rng.randbytes(32),
+            name=name,
+        )
     with socket.create_connection((target.host, target.port or port), _CONNECT_TIMEOUT) as connection:
         connection.settimeout(_PEER_TIMEOUT)
         connection.sendall(session.start())
@@ -67,7 +75,9 @@ def ask(peer: str, port: int, password: bytes | None, invitation: Invitation | N
 
 def options_in(text: str) -> dict[str, str] | None:
     """The options in a handshake; None for Weave Net, which sends none. Raises UserError."""
+    if not text:
+        return None
     try:
-        return OMITTED | msgspec.json.decode(text, type=dict[str, str]) if text else None
+        return OMITTED | msgspec.json.decode(text, type=dict[str, str])
     except msgspec.MsgspecError as error:
         raise UserError(f"the options of the cluster cannot be read: {error}") from None

@@ -6,8 +6,9 @@ For each address in use here, ``reconcile`` asks the host that owns that part of
 address that the owner denies, or does not grant in time, is replaced. On a Docker network, Docker reconnects
 the container (``_reconnect``); otherwise tulle changes the address itself (``_change``).
 
-On an isolated network, the address that IPAM has *allocated* may be in the reserve, while the container has
-the corresponding address of the network's subnet. ``_in_container`` translates the first into the second.
+On an isolated network, a holder may have two addresses: the container's address in the network's subnet, and
+its stand-in in the reserve (``core.networks.addresses``). A conflict is about the address that IPAM has
+*allocated*, which may be the stand-in. ``_in_container`` finds the container's address for it.
 """
 
 import asyncio
@@ -86,12 +87,13 @@ class Readdressing:
             self._addresses.release(holder, allocated)
             return []
         names, network = self._names.of(holder), endpoint.network.name
-        name = container_name(endpoint.container.id or holder, "", names, self._names.domain, network)
+        ident = endpoint.container.id or holder
+        name = container_name(ident, in_engine="", in_dns=names, domain=self._names.domain, network=network)
         if endpoint.engine.moves_interface:  # on a network of the Docker driver
             new = await self._reconnect(endpoint, old.ip)
         else:
             new = str((await self._change(endpoint, old)).ip)
-            self._addresses.release(holder, allocated)  # on an isolated network, the address in the reserve
+            self._addresses.release(holder, allocated)  # the stand-in, if it has one
         name += f" on {network}" if endpoint.network.isolated else ""
         restart = "; restart it if it publishes ports" if endpoint.engine == CNI else ""
         return [f"{name}: {old.ip} -> {new}{restart}"]
@@ -111,13 +113,13 @@ class Readdressing:
 
     def _in_container(self, holder: str, address: IPv4Address) -> tuple[Network, IPv4Interface]:
         """The network of an address that IPAM has allocated, and the address that the container has for it.
-        They differ if the allocated address is in the reserve."""
-        networks, held = self._containers.networks.addresses, self._addresses.held_by(holder)
-        for network, in_container in networks.by_network(held):
-            # On an isolated network, these include the addresses in the reserve.
-            allocations = networks.held_for(network, held) if network.isolated else in_container
-            if address in (interface.ip for interface in allocations):
-                return network, next((own for own in in_container if own.ip == address), in_container[0])
+        For a stand-in, that is the container's first address on the network."""
+        network_addresses, held = self._containers.networks.addresses, self._addresses.held_by(holder)
+        for network, in_container in network_addresses.by_network(held):  # which leaves out the stand-ins
+            with_stand_ins = network_addresses.held_for(network, held) if network.isolated else in_container
+            if address in (interface.ip for interface in with_stand_ins):
+                same_address = (own for own in in_container if own.ip == address)
+                return network, next(same_address, in_container[0])
         return SHARED, IPv4Interface(address)
 
     async def _change(self, endpoint: Endpoint, former: IPv4Interface) -> IPv4Interface:
@@ -125,6 +127,7 @@ class Readdressing:
         container_id = endpoint.container.id
         free = await self._free_address(endpoint.network, former)
         new = await self._containers.replace_address(container_id, endpoint.network, former, free)
+        # Give its endpoints MAC addresses with the current numbers of their networks.
         await renumber(self._containers, self._containers.endpoints.of(container_id))
         self._containers.files.readdress(container_id, former.ip, new.ip)
         if self._docker is not None:

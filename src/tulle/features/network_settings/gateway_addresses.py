@@ -47,14 +47,17 @@ class GatewayAddresses(Feature):
         }
 
     async def _reconcile(self) -> float | None:
+        """Returns the seconds until the ``Check`` runs this again; None: only on request."""
         self._addresses = self._wanted()
         await asyncio.to_thread(self._apply, self._addresses)
         return INTERVAL if self._addresses else None
 
     def _apply(self, addresses: dict[IPv4Address, IPv4Network]) -> None:
+        """Set the local routes, except for addresses that another interface's route covers. Blocking."""
         bridge = self._core.kernel.bridge
         routes = route_conflicts.host_routes() if addresses else []
         foreign = [route for route in routes if route.device != bridge.name]
+        # ``hides_part_of`` ignores default routes, and the broader routes via a router.
         free = {
             address
             for address, subnet in addresses.items()

@@ -2,6 +2,9 @@
 
 A failed or missing container is reported by its own host. The services of an unreachable host are reported by
 all other hosts. A finished job and a service that a user has stopped are not problems.
+
+A *replica* is a container that has run for a service. Other hosts' replicas come from their gossiped records,
+so on a failed host, ``runs`` is the last known state. A data claim says which host has a service's data.
 """
 
 from collections.abc import Iterable, Iterator
@@ -33,6 +36,11 @@ class SingleServices:
         self._services = {(record.project, record.service) for record in own if record.is_single}
 
     def placed(self, project: str, placements: Iterable[Placement]) -> None:
+        """Note where ``project up`` has put each service.
+
+        NEW means that no host had the service, and STAYS that it remains on the hosts that have it. Under the
+        other rules, its data or a user decides where it runs.
+        """
         for placement in placements:
             if placement.rule is Rule.NEW and placement.is_here:
                 self._services.add((project, placement.service))
@@ -40,6 +48,7 @@ class SingleServices:
                 self._services.discard((project, placement.service))
 
     def includes(self, container: ContainerInfo) -> bool:
+        """Whether a container gets ``is_single``. It does not if its label lists the hosts to run on."""
         labels = container.labels
         return (labels.project, labels.service) in self._services and HOSTS not in labels.own
 
@@ -55,6 +64,7 @@ class SingleServices:
     def problems(self) -> Iterator[Problem]:
         for project, service in sorted(self._services):
             records = (each for each in self._channel.of_project(project) if each.service == service)
+            # A second copy is ignored: another host has its data, so it has no DNS names or published ports.
             hosts = {
                 each.host for each in records if each.is_single and each.runs and not each.is_second_copy
             }
@@ -99,17 +109,17 @@ class ServiceStatus:
                 yield from self._of_project(project, down, running)
 
     def _of_project(self, project: str, down: list[Replica], running: set[str]) -> Iterator[Problem]:
-        """``running``: the services that run on a reachable host. ``down``: the replicas of all others."""
+        """``running``: the services that run on a reachable host. ``down``: the other services' replicas."""
         for service in sorted({replica.service for replica in down}):
             replicas = [replica for replica in down if replica.service == service]
-            if hosts := {replica.host for replica in replicas if replica.runs}:
-                names = some_of(sorted(self._directory.host(host).name for host in hosts))
+            if failed_hosts := {replica.host for replica in replicas if replica.runs}:
+                names = some_of(sorted(self._directory.host(host).name for host in failed_hosts))
                 command = f"tulle project up {shell_word(service)}"
                 remedy = f"bring {names} back, or start it on another host with `{command}`"
-                if self._directory.owners(project).of_service(service):
+                if self._directory.owners(project).of_service(service):  # it has a data claim
                     remedy = f"bring {names} back, which has its data"
                 facts = f"its host {names} is unreachable"
-                yield _problem(project, service, facts, remedy, tuple(map(format_name, sorted(hosts))))
+                yield _problem(project, service, facts, remedy, tuple(map(format_name, sorted(failed_hosts))))
             elif crashed := [replica.name for replica in replicas if replica.has_failed]:
                 facts = f"its container {crashed[0]} has exited with an error"
                 yield _problem(
@@ -119,9 +129,9 @@ class ServiceStatus:
                     f"read `docker logs {shell_word(crashed[0])}`, and start it again",
                 )
         claims = self._directory.data_claims(project)
-        owned = {claim.service for claim in claims if claim.host == self._me and not claim.is_job}
+        data_here = {claim.service for claim in claims if claim.host == self._me and not claim.is_job}
         stopped_here = {replica.service for replica in down if replica.host == self._me}
-        if missing := owned - running - stopped_here:
+        if missing := data_here - running - stopped_here:
             # A container that was created but has never run is not a replica, but is not missing either.
             missing -= {container.labels.service for container in self._directory.containers(project)}
             for service in sorted(missing):

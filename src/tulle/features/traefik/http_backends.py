@@ -42,20 +42,22 @@ def desired_http_backend(
     shared network.
     """
     own, name = own_labels(container), container.shown
-    if container.labels.one_off:
+    if container.labels.one_off:  # made by `compose run`, or for a hook
         return HttpBackend()
-    if not own:
+    if not own:  # the user has set no ``traefik.*`` label; report it if the image has some
         return HttpBackend(unreachable=inherited_labels(container))
+    # An endpoint that ``lacks_network`` is isolated too, but this host has lost its network's definition.
     on_shared_network = [
         endpoint for endpoint in endpoints if not (endpoint.network.isolated or endpoint.lacks_network)
     ]
     try:
-        if not parse_labels(own):
+        if not parse_labels(own):  # they configure nothing
             return HttpBackend()
     except UserError as error:
         if on_shared_network:  # otherwise the missing network is reported below
             return HttpBackend(invalid=rejected_labels(container, error))
-    if not on_shared_network and container.network_of:
+    is_sidecar = bool(container.network_of)
+    if not on_shared_network and is_sidecar:
         reason = f"gets none of the labels of {name}, which uses the network of another container"
         remedy = "give the labels to that container, or to the pod"
         return HttpBackend(unreachable=Unapplied("Traefik", reason, remedy))
@@ -67,7 +69,7 @@ def desired_http_backend(
     labelled = labelled_at(container, str(on_shared_network[0].addresses[0].ip))
     invalid = ignored_labels(container)
     # Traefik connects as a host, so rules that allow a container name do not admit it.
-    if port := blocked_port(labelled, rules_at(on_shared_network[0]), lambda rule: not rule.name):
+    if port := blocked_port(labelled, rules_at(on_shared_network[0]), matches=lambda rule: not rule.name):
         reason = f"cannot reach {name}, whose policy does not allow hosts at port {port}"
         return HttpBackend(labelled, invalid, Unapplied("Traefik", reason, f"allow outside:{port}"))
     return HttpBackend(labelled, invalid)

@@ -14,7 +14,13 @@ container can replace it as on a bridge, so that no fallback route remains. And 
 when it connects the container to a bridge.
 
 ``set_up`` does this while a container starts, and ``reconcile`` repairs it later. Both read the container
-(``port_redirect_observe``), and apply the steps that ``port_redirect_plan`` chooses.
+(``port_redirect_observe``), and apply the steps that ``port_redirect_plan`` chooses. They pass these values:
+
+- ``access``: netlink sockets on the host and ``inside`` the container, and the container's eBPF programs.
+- ``container``: its interface on docker_gwbridge, and its tulle ``links``. The first link serves the ports.
+- ``sandbox``: the container's current routes, programs and rules, which the plan compares with ``wanted``.
+- ``wanted.redirect``: the settings of the eBPF programs; None if the container has no working interface on
+  docker_gwbridge, or no tulle interface.
 
 The host keeps Docker's own rules and proxies. Nothing here needs the daemon or outlives the container.
 """
@@ -83,6 +89,7 @@ def reconcile(
 
     - ``endpoints``: the container's endpoints that can have the default route, best first.
     - ``ports``: the container's side of its published ports.
+    - ``bridge_mac``: the MAC address of tulle's bridge on the host.
     - ``hide``: whether to hide its address on docker_gwbridge.
     - ``guard``: whether to restrict that interface to replies. False if a swarm overlay needs it too.
 
@@ -110,6 +117,7 @@ def remove(former: Endpoint) -> None:
         # Remove the rules even if the interface on docker_gwbridge is gone: a new one may get its address.
         nft.apply_here([*nft.removal(TABLE, "ip"), *nft.removal(TABLE, "inet")])
         link = find_gwbridge_link(access.host, access.inside)
+        # The installed program's settings; None if the container has no redirect.
         redirect = observe.settings_of(filters.attached(link.ifindex, Direction.INGRESS)) if link else None
         if link is None or redirect is None:
             return
@@ -135,7 +143,8 @@ def forget_early_clients(endpoint: Endpoint, on_gwbridge: IPv4Address) -> None:
 def _reconcile(access: Access, container: Container, wanted: Wanted, ports: PortRanges) -> Served:
     """Read the container's state, and apply the steps of the plan.
 
-    The result is empty if no redirect is wanted, or if the plan must wait (``Sandbox.must_wait``).
+    The result is empty if no redirect is wanted. It is also empty while the redirect cannot move yet from a
+    disconnected tulle interface to another (``Sandbox.must_wait``).
     """
     for link in container.links:
         has_ports = wanted.redirect is not None and link is container.links[0]  # only the first serves them
@@ -172,7 +181,7 @@ def _apply_to_redirect(
             sysctl.write({f"ipv4/conf/{interfaces.name_of(gwbridge.ifindex)}/rp_filter": mode})
         case Action.ATTACH_REPLY_PROGRAMS:
             with closing(access.programs().map(observe.SETTINGS)) as settings:
-                settings.set(0, redirect)
+                settings.set(0, redirect)  # the map from which the programs read their settings
             for link in container.links:
                 link.replies.attach(access.programs())
         case Action.ATTACH_REQUEST_PROGRAM:

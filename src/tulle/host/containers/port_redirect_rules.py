@@ -3,6 +3,9 @@
 Docker forwards published ports to the container's address on docker_gwbridge. These rules translate that
 destination to the container's tulle address, and drop all other traffic from docker_gwbridge. All functions
 must be called in a thread that is in the container.
+
+``redirect.address`` is the container's address on docker_gwbridge, and ``redirect.gateway`` the host's
+address there. A rule is a tuple of its chain, its comment and its expressions.
 """
 
 from collections.abc import Iterator
@@ -40,8 +43,11 @@ def _inbound_rules(
     """
     to_published = match(field("ip", "daddr"), str(IPv4Address(redirect.address)))
     source = field("ip", "saddr")
-    from_neighbour = [match(source, prefix(subnet)), match(source, str(IPv4Address(redirect.gateway)), "!=")]
-    yield _PREROUTING.name, _FIRST_RULE, [to_published, *from_neighbour, DROP]
+    from_other_container = [
+        match(source, prefix(subnet)),
+        match(source, str(IPv4Address(redirect.gateway)), "!="),
+    ]
+    yield _PREROUTING.name, _FIRST_RULE, [to_published, *from_other_container, DROP]
     dnat = {"dnat": {"family": "ip", "addr": str(own)}}
     for protocol, first, last in ports:
         to_port = [match(meta("l4proto"), protocol), match(field("th", "dport"), {"range": [first, last]})]

@@ -31,11 +31,13 @@ _PROTOCOL, _SOURCE_PORT, _DESTINATION_PORT = 1, 2, 3
 _SOURCE, _DESTINATION = (1, 3), (2, 4)
 """The attributes with a tuple's source and destination address, each as a pair for IPv4 and IPv6."""
 _FILTER_SOURCE, _FILTER_PROTOCOL = struct.pack("=I", 1), struct.pack("=I", 1 << 3)
-"""Flags of a dump request, which tell the kernel the field of the tuple to compare."""
+"""The fields of a tuple that a dump can compare. The request has a partial tuple with the wanted value, and
+a ``_FILTER`` attribute with one of these flags under the same number, ``_ORIGINAL`` or ``_REPLY``.
+"""
 _ONLY_UDP = attribute(
     _ORIGINAL | NESTED, attribute(_PORTS | NESTED, attribute(_PROTOCOL, bytes([socket.IPPROTO_UDP])))
 ) + attribute(_FILTER | NESTED, attribute(_ORIGINAL, _FILTER_PROTOCOL))
-"""A dump filter: a tuple that has only a protocol, and the flag that says to compare that field."""
+"""A dump filter for UDP entries."""
 _ONLY_UNANSWERED = attribute(_STATUS, bytes(4)) + attribute(_STATUS_MASK, struct.pack("!I", _SEEN_REPLY))
 """A dump filter for entries without ``_SEEN_REPLY``. Linux before 5.15 ignores it (``CTA_STATUS_MASK`` in
 net/netfilter/nf_conntrack_netlink.c).
@@ -71,7 +73,7 @@ def forget_connections(to: Collection[IPv4Address | IPv6Address], mark: int, mas
     The next packet of such a connection's client can then go to another container. Blocking. Raises OSError.
     """
     marked = attribute(_MARK, struct.pack("!I", mark)) + attribute(_MASK, struct.pack("!I", mask))
-    _forget(marked, lambda connection: connection.translated.address in to)
+    _forget(kernel_filter=marked, is_wrong=lambda connection: connection.translated.address in to)
 
 
 def forget_udp(is_wrong: Callable[[ConntrackEntry], bool]) -> None:
@@ -102,7 +104,9 @@ def forget_udp_to_closed_ports(address: IPv4Address, open_ports: Collection[int]
 
 
 def _forget_udp_in_container(is_wrong: Callable[[ConntrackEntry], bool]) -> None:
-    """Skips the dump if this namespace has no entries: a dump walks the hash table of all namespaces."""
+    """``forget_udp`` for IPv4. It skips the dump if this namespace has no entries, because a dump walks the
+    hash table of all namespaces.
+    """
     if sysctl.read("netfilter/nf_conntrack_count") != "0":
         _forget(_ONLY_UDP, is_wrong, [socket.AF_INET])
 
@@ -122,7 +126,7 @@ def forget_addresses(addresses: Collection[IPv4Address | IPv6Address]) -> None:
     """Delete the entries from and to these addresses. Blocking. Raises OSError."""
     wanted = set(addresses)
 
-    def involves(entry: ConntrackEntry) -> bool:
+    def involves(entry: ConntrackEntry) -> bool:  # these are the sources of the original and the reply tuple
         return entry.source.address in wanted or entry.translated.address in wanted
 
     for version, family in ((4, socket.AF_INET), (6, socket.AF_INET6)):
@@ -176,6 +180,7 @@ def _parse_entry(found: dict[int, bytes]) -> ConntrackEntry:
 
 
 def _delete_entry(kernel: NetlinkSocket, header: bytes, found: dict[int, bytes]) -> None:
+    """Delete a dumped entry. Its original tuple, its ID and its zone identify it."""
     identity = b"".join(
         attribute(kind | (NESTED if kind == _ORIGINAL else 0), found[kind])
         for kind in (_ORIGINAL, _ID, _ZONE)
@@ -192,5 +197,6 @@ def _place(encoded_tuple: bytes, address: tuple[int, int], port: int) -> Place:
     """One end of an encoded tuple. ``address`` and ``port`` are the attribute numbers of that end."""
     parts = dict(attributes(encoded_tuple))
     addresses, ports = dict(attributes(parts[_ADDRESSES])), dict(attributes(parts[_PORTS]))
-    packed = addresses.get(address[0]) or addresses[address[1]]
+    ipv4_attribute, ipv6_attribute = address
+    packed = addresses.get(ipv4_attribute) or addresses[ipv6_attribute]
     return Place(ip_address(packed), int.from_bytes(ports.get(port, b"")))

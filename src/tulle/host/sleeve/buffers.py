@@ -38,7 +38,7 @@ class Layout(Vectors):
             self._length, self._count = length, -(-length // self._chunk)  # the division rounds up
             last_entry = 2 * self._count - 1
             last_chunk_size = length - (self._count - 1) * self._chunk
-            self.shorten(last_entry, last_chunk_size)
+            self.shorten(last_entry, last_chunk_size)  # also restores the entry that was shortened before
         return self._count
 
 
@@ -74,7 +74,9 @@ class SealBuffers:
         self._layouts: dict[tuple[int, int], Layout] = {}
 
     def place(self) -> memoryview:
-        """A buffer for encrypted units; it is reused after ``sendmsg.MAX_MESSAGES`` other calls."""
+        """A buffer for encrypted units. It is reused after ``MAX_MESSAGES`` calls, which is the limit for
+        the messages in one system call.
+        """
         self._next = (self._next + 1) % MAX_MESSAGES
         return self._places[self._next]
 

@@ -1,4 +1,8 @@
-"""The interfaces between the sleeve's packet loop and its paths."""
+"""The interfaces between the sleeve's packet loop and its paths.
+
+A path connects to one neighbour: ``native`` implements it for tulle, and ``weave`` for Weave Net. Each
+``order`` is a command from ``datapath.sleeve``, which opens and probes the paths.
+"""
 
 from collections.abc import Mapping, Sequence
 from typing import Protocol
@@ -22,10 +26,10 @@ class Path(Protocol):
         """Set the destination and the size of datagrams for frames."""
 
     def message(self, order: SendMessage) -> None:
-        """Send a message of the daemon."""
+        """Send a message to the other daemon, such as a probe."""
 
     def frame(self, frame: memoryview) -> None:
-        """Send a frame of the TAP device with its headers; it may be a superframe.
+        """Send a frame of the TAP device with its headers; it may be a superframe (a GSO packet).
 
         The frame is at the beginning of a buffer, which is valid during the call and may be overwritten. The
         path decides whether it sends the frame immediately or with others at ``flush``.
@@ -38,7 +42,7 @@ class Path(Protocol):
         """Send frames that wait: the TAP device has no more for now."""
 
     def count(self) -> PathCounters:
-        """The packet counters. It is called regularly, so incomplete units can also expire here."""
+        """The packet counters. It is called regularly, so a path can also expire its ``reassembly`` here."""
 
     def close(self) -> None:
         """The path is not used any more."""
@@ -58,8 +62,8 @@ class PathOutputs(Protocol):
         """
 
     def deliver_plain(self, frame: bytes, dst: PeerName, src: PeerName, peer: PeerName) -> bool:
-        """Pass one Ethernet frame without headers to the kernel; it is from ``src`` to ``dst``, and has
-        arrived from the neighbour ``peer``.
+        """``deliver`` for a Weave Net path, whose Ethernet frames have no TAP headers. The frame is from the
+        host ``src`` to the host ``dst``, and has arrived from the neighbour ``peer``.
 
         Returns False if it is dropped.
         """

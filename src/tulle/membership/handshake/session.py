@@ -74,7 +74,7 @@ class HostKeySession:
     ``QUERY`` instead, and must pass the peer ID as ``name``.
     """
 
-    dialect = "weave"
+    dialect = "weave"  # the encoding of channels' payloads, in both versions
 
     def __init__(
         self,
@@ -169,6 +169,7 @@ class HostKeySession:
         is_other_protocol = not weave.PREFIX.startswith(start[: len(weave.PREFIX)])
         is_older = len(start) > _HIGHEST_VERSION_AT and start[_HIGHEST_VERSION_AT] < VERSION
         has_no_password = len(start) > _PASSWORD_FLAG_AT and start[_PASSWORD_FLAG_AT] != _HAS_PASSWORD
+        # A test is False until its byte has arrived. If no branch applies, more bytes are needed.
         self._is_weave_net = is_older and not (is_other_protocol or has_no_password)
         if self._is_weave_net and not self._allows_weave_net:
             # Wait for the password flag, because a host without a password gets another error.
@@ -176,9 +177,9 @@ class HostKeySession:
                 raise BadMessage(WEAVE_NET_REFUSED)
         elif is_other_protocol or is_older or has_no_password:
             self._use_version_2()
-        elif len(start) == _HELLO_SIZE:
+        elif len(start) == _HELLO_SIZE:  # version 3
             del self._received[:_HELLO_SIZE]
-            hellos = (self._hello, start) if self._outbound else (start, self._hello)
+            hellos = (self._hello, start) if self._outbound else (start, self._hello)  # the dialler's first
             remote_key = start[-KEY_SIZE:]
             self._handshake = Handshake(
                 self._outbound, self._name, self._members, self._private_key, remote_key, hellos
@@ -186,7 +187,10 @@ class HostKeySession:
             self._to_send += self._handshake.start()
 
     def _use_version_2(self) -> None:
-        """Use version 2. If the other end is not a peer at all, that session raises the error."""
+        """Use version 2. If the other end is not a peer at all, that session raises the error.
+
+        A session that ``waits`` sends its features only after it has decrypted the other end's features.
+        """
         password = self._members.password
         if password is None:
             raise BadMessage(NEEDS_PASSWORD)
@@ -195,6 +199,7 @@ class HostKeySession:
         )
 
     def _shake_hands(self, handshake: Handshake) -> None:
+        """Give the handshake each complete message (a length and a body), until it has a ``key``."""
         while handshake.key is None and len(self._received) >= LENGTH_SIZE:
             size = int.from_bytes(self._received[:LENGTH_SIZE], "big")
             if size > MAX_FEATURES:
@@ -210,6 +215,7 @@ class HostKeySession:
                 raise
         if handshake.key is not None:
             self._private_key = b""
+            # The dialler sends its features first, and the accepting end waits for them.
             self._stream = MessageStream(
                 self._outbound, self._features, handshake.key, waits=not self._outbound
             )
@@ -245,10 +251,10 @@ class HostKeySession:
         if text != format_name(name):
             raise BadMessage("the peer has two names")
         if name != self._name and not self._members.is_member(name, key):
-            # A peer that has proved neither the password nor a join token was accepted as a member.
-            if self._handshake.by_key and not self._handshake.invitation:
+            has_proved_password, proved_join_token = not self._handshake.by_key, self._handshake.invitation
+            if not has_proved_password and not proved_join_token:  # so the handshake took it for a member
                 raise BadMessage("the peer was removed from the cluster during the handshake")
-            self._members.admit(name, key, self._handshake.invitation)
+            self._members.admit(name, key, proved_join_token)
         if self._handshake.is_admitted:  # the other direction: the peer has accepted this host's join token
             self._members.was_admitted()
 

@@ -37,8 +37,12 @@ class ServiceSpec(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
 
 
 class PlacementBody(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """POST /services/placement. ``named``: the services on the command line. Without ``preview``, the daemon
-    remembers which services are meant to run only once."""
+    """POST /services/placement, which asks on which hosts a project's services should run.
+
+    ``directory``: the Compose project's directory. ``named``: the services on the command line. Without
+    ``preview``, the daemon remembers the new services that it places here, so that ``status`` can report it
+    if another host starts them too.
+    """
 
     project: str
     directory: str = ""
@@ -48,8 +52,11 @@ class PlacementBody(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fi
 
 
 class MountedData(msgspec.Struct, frozen=True):
-    """Local data that a container mounts. ``source`` is its directory. ``is_foreign``: another host
-    owns it."""
+    """Local data that a container mounts. ``source`` is its directory. ``is_foreign``: another host owns it.
+
+    ``is_written``: the container keeps data there. If neither that nor ``is_read_only`` is set, it writes
+    only what each host may have for itself, such as logs (``Access.SCRATCH``).
+    """
 
     volume: Volume
     source: str
@@ -63,7 +70,10 @@ class MountedData(msgspec.Struct, frozen=True):
 
 
 class Member(msgspec.Struct, frozen=True):
-    """A container on this host that must move together with a service."""
+    """A container on this host that must move together with a service.
+
+    ``is_replicated``: its label ``tulle.replicated`` says that its service is meant to run on several hosts.
+    """
 
     id: str
     service: str

@@ -1,7 +1,9 @@
 """Decides which Compose project owns a published port, from the gossiped claims of all hosts.
 
-Each host that runs a backend claims the port for the backend's project. Ports that overlap in any form are
-rivals, and ``claims.winner`` decides between them. All containers without a project share the project "".
+Each host that runs a backend claims the port for the backend's project. A ``Port`` may be a range, or be
+limited to one host address. Two claims are rivals if one connection could match both ports.
+``claims.winner`` decides between them, first by their ``generation``. All containers without a project share
+the project "".
 """
 
 from collections.abc import Iterable
@@ -22,7 +24,7 @@ class PortOwners:
 
     def __init__(self, claims: Iterable[Claim]) -> None:
         listed = list(claims)
-        self.endings = Endings(listed)
+        self.endings = Endings(listed)  # the statements that cancel a claim until its own host removes it
         current = (claim for claim in listed if claim.kind is ClaimKind.PORT and not self.endings.of(claim))
         self._all = [(port, claim) for claim in current if (port := port_in(claim.subject)) is not None]
         self._ranges = [(port, claim) for port, claim in self._all if port.size > 1]
@@ -32,8 +34,8 @@ class PortOwners:
                 self._singles.setdefault(port.number, []).append((port, claim))
 
     def claims_on(self, port: Port) -> list[Claim]:
-        near = self._all if port.size > 1 else [*self._singles.get(port.number, ()), *self._ranges]
-        return [claim for claimed, claim in near if claimed.overlaps(port)]
+        candidates = self._all if port.size > 1 else [*self._singles.get(port.number, ()), *self._ranges]
+        return [claim for claimed, claim in candidates if claimed.overlaps(port)]
 
     def owner(self, port: Port) -> Claim | None:
         """The winning claim on a port; None if no project has it."""
@@ -52,21 +54,25 @@ class PortOwners:
         claims = self.claims_on(port)
         if (owner := winner(claims)) is None or owner.project == project:
             return None
-        return None if any((claim.host, claim.project) == (host, project) for claim in claims) else owner
+        still_has_claim = any((claim.host, claim.project) == (host, project) for claim in claims)
+        return None if still_has_claim else owner
 
     def takeover(self, port: Port, project: str) -> Claim:
         """The claim that gives a port to a project, whichever project has it."""
         claim = structs.replace(new_claim(port, project), generation=next_generation(self.claims_on(port)))
-        return self.endings.renewed(claim)
+        return self.endings.renewed(claim)  # also outranks the ended claims, whose statements could cancel it
 
 
 def new_claim(port: Port, project: str) -> Claim:
-    """A project's first claim on a port."""
+    """A project's first claim on a port. ``affinity`` only chooses among backends, so it is left out."""
     return Claim(kind=ClaimKind.PORT, project=project, subject=str(port._replace(affinity=False)))
 
 
 def requested_ports(labels: Labels) -> list[Port]:
-    """The ports in a container's label; none if the label is invalid, which ``PublishLabels`` reports."""
+    """The ports in a container's label; none if the label is invalid, which ``PublishLabels`` reports.
+
+    A ``one_off`` container, as from ``compose run``, requests none.
+    """
     if labels.one_off or not (text := labels.own.get(LABEL, "").strip()):
         return []
     try:
@@ -79,6 +85,7 @@ def requested_ports(labels: Labels) -> list[Port]:
 def port_in(text: str) -> Port | None:
     """The port of a claim or a record; None if another host has sent an invalid port."""
     try:
-        return parse_ports(text)[0][0]
+        port, _target = parse_ports(text)[0]
+        return port
     except UserError:
         return None

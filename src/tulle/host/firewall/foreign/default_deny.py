@@ -108,7 +108,7 @@ class _Search:
             if rule.verdict in (Verdict.LOG, Verdict.NONE) or rule.target.startswith(_EXPLICIT_CHAINS):
                 continue
             if not _is_broad(rule):  # an explicit rule
-                if rule.verdict is Verdict.RETURN and not return_drops:
+                if rule.verdict is Verdict.RETURN and not return_drops:  # it exempts packets from later drops
                     can_return = is_allowlist = True
                 continue
             deny = _as_deny(rule, Place(chain, position), is_partial)
@@ -145,18 +145,18 @@ class _Search:
         """
         if self._hook == "input" or not deny.scope:
             return True
-        rest = self._table.rules(deny.place.chain)[deny.place.position :]
+        from_here_on = self._table.rules(deny.place.chain)[deny.place.position :]
         has_interface = any(condition.field in _INTERFACES for condition in deny.scope)
-        if has_interface:
+        if has_interface:  # a VPN's kill switch, or the isolation of a bridge
             return False
-        ends_unconditionally = not rest[-1].conditions
-        return all(map(self._denies, rest)) and ends_unconditionally
+        ends_unconditionally = not from_here_on[-1].conditions
+        return all(map(self._denies, from_here_on)) and ends_unconditionally
 
     def _denies(self, rule: ForeignRule) -> bool:
         """Whether a rule drops, or calls a chain like LOGDROP, which drops every packet."""
         if not rule.target:
             return rule.verdict is Verdict.DROP
-        called = [each for _, each in self._table.reachable(rule.target)]
+        called = [each for _, each in self._table.reachable(rule.target)]  # also the rules of nested chains
         if any(each.verdict in (Verdict.ACCEPT, Verdict.RETURN) for each in called):
             return False
         has_explicit_rule = any(each.verdict is not Verdict.LOG and not _is_broad(each) for each in called)
@@ -164,6 +164,7 @@ class _Search:
         # then inside that chain, where ``visit`` finds it, and is not the jump.
         if has_explicit_rule and all(map(_is_broad, self._jumps_to(rule.target))):
             return False
+        # No packet is accepted or returns early, so an unconditional drop gets all that are left.
         return any(not each.conditions and self._denies(each) for each in self._table.rules(rule.target))
 
     def _jumps_to(self, chain: str) -> Iterator[ForeignRule]:
