@@ -95,9 +95,10 @@ def _fail(where: str, text: str, status: int) -> int:
 
 
 def _explained(error: OSError) -> str:
+    """The message for an OSError. A ``shortage`` of memory, files or threads has a message of its own."""
     place = f": {error.filename}" if error.filename is not None else ""
     needs_root = error.errno in (errno.EPERM, errno.EACCES) and os.geteuid() != 0
-    text = shortage(error) or f"{error.strerror or error}".lower() + place
+    text = shortage(error) or (f"{error.strerror or error}".lower() + place)
     return f"{text}; run this command as root" if needs_root else text
 
 

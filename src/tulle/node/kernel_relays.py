@@ -75,7 +75,11 @@ class _Release(msgspec.Struct, frozen=True, array_like=True, tag=4):
 
 
 class _Demand(msgspec.Struct):
-    """The state of this end's requests for a relay to one peer. Times are monotonic."""
+    """This end's need for a relay to one peer. Times are monotonic.
+
+    Both ends have one, but only the end that sends requests uses ``next_request``, ``last_relay`` and
+    ``requests``.
+    """
 
     used_at: float  # when containers last exchanged traffic with the peer
     next_request: float = -math.inf
@@ -172,6 +176,7 @@ class KernelRelays(NeighbourUnicasts):
         self._next_review = -math.inf
 
     def next_deadline(self) -> float:
+        # ``tables`` still has a released client until the next ``update`` removes it.
         has_state = self._relayed_paths or self._clients or self._demands or self.tables.clients
         return self._next_review if has_state else math.inf
 
@@ -206,7 +211,7 @@ class KernelRelays(NeighbourUnicasts):
         # Only neighbours that have this channel can be relays.
         common = self._common_neighbours(peer) - self._mesh.neighbours_without(self.name)
         next_hop = self._mesh.routes.unicast.get(peer)
-        relays = sorted(common, key=lambda relay: (relay != next_hop, relay))
+        relays = sorted(common, key=lambda relay: (relay != next_hop, relay))  # ``next_hop`` first
         if not relays:
             return
         turn = relays.index(demand.last_relay) + 1 if demand.last_relay in relays else 0
@@ -230,9 +235,11 @@ class KernelRelays(NeighbourUnicasts):
             return
         taken = {path.alias_port for path in self._relayed_paths.values() if path.peer != peer}
         if (alias_port := _first_free(ALIAS_PORTS, taken)) is not None:
-            path = RelayedPath(peer, relay, *to_relay.remote, alias_port, grant.own_slot, grant.peer_slot)
+            relay_ip, relay_port = to_relay.remote
+            path = RelayedPath(peer, relay, relay_ip, relay_port, alias_port, grant.own_slot, grant.peer_slot)
             self._relayed_paths[peer] = path
             self._demands.setdefault(peer, _Demand(now.mono)).granted_by = relay
+            # ``alias`` becomes the peer's WireGuard endpoint: the relay's address with the alias port.
             self._wireguard_paths.use_relay(peer, ShortId(short_id), path.alias, now)
 
     def _open_deferred(self, now: Instant) -> None:
@@ -244,6 +251,7 @@ class KernelRelays(NeighbourUnicasts):
                 self._open(relay, grant, now)
 
     def _needs_relay(self, relay: PeerName) -> bool:
+        """Whether this host has a path through that relay, or a deferred grant from it."""
         in_use = {path.relay for path in self._relayed_paths.values()}
         return relay in in_use or any(deferred.relay == relay for deferred in self._deferred.values())
 
@@ -270,8 +278,9 @@ class KernelRelays(NeighbourUnicasts):
         An idle path is kept while the mesh has no route to the peer: without its daemon, the peer could not
         set up a new path.
         """
-        peer, address = path.peer, self._transport.address_of(path.peer)
-        if not address or not self._transport.address_of(path.relay):  # one of them has no valid key
+        peer = path.peer
+        address = self._transport.address_of(peer)  # inside WireGuard; "" for a host without a valid key
+        if not address or not self._transport.address_of(path.relay):
             return False
         used_at = self._demands.setdefault(peer, _Demand(now.mono)).used_at
         if now.mono >= used_at + IDLE_LIFETIME and peer in self._mesh.routes.unicast:

@@ -51,11 +51,11 @@ class PortCatalog:
 
     @property
     def ports(self) -> Collection[Port]:
-        """The ports in all records, even in those that are not live."""
+        """The ports in all container records, even in those that are not live."""
         return self._endpoints.by_port.keys()
 
     def ports_at(self, address: int) -> set[Port]:
-        """The ``ports`` of the records with this address."""
+        """The ``ports`` of the container records with this address."""
         return {port for endpoint in self._endpoints.at(address) for port in endpoint.ports}
 
     def requests(self, port: Port) -> dict[PortRequest, list[Candidate]]:
@@ -64,34 +64,42 @@ class PortCatalog:
         suffix = f".{self.domain}."
         for address in self._endpoints.by_port.get(port, ()):
             for endpoint in self._endpoints.at(address):
-                backend = endpoint.ports.get(port)
+                label = endpoint.ports.get(port)  # what the container's label says about this port
                 is_in_domain = endpoint.name.endswith(suffix)
-                if backend is not None and is_in_domain and self._is_live(endpoint, address):
-                    request = PortRequest(
-                        backend.place, endpoint.name.removesuffix(suffix), port, backend.target
-                    )
+                if label is not None and is_in_domain and self._is_live(endpoint, address):
+                    name = endpoint.name.removesuffix(suffix)
+                    request = PortRequest(place=label.place, name=name, port=port, target=label.target)
                     candidate = Candidate(endpoint.origin, address, _project(endpoint), endpoint.is_ready)
                     found.setdefault(request, []).append(candidate)
         return found
 
     def named(self, name: str) -> list[Candidate]:
         """The containers with a DNS name, ready or not."""
-        records = Catalog(self.directory).named(f"{name}.{self.domain}.")
-        return [Candidate(each.origin, each.address, self._project_of(each), each.ready) for each in records]
+        dns_records = Catalog(self.directory).named(f"{name}.{self.domain}.")
+        return [
+            Candidate(each.origin, each.address, self._project_of(each), each.ready) for each in dns_records
+        ]
 
     def _project_of(self, record: Record) -> str | None:
         """The ``Candidate.project`` of the container with this DNS record."""
         key = Key(record.name, record.origin, record.container, record.address)
         if (endpoint := self._endpoints.of(key)) is not None:
             return _project(endpoint)
-        # There is no running record. A truncated ID among its names marks a Docker or Podman container.
-        # ``[1:]`` compares all but the name: the host, the container and the address.
-        its_names = (other.hostname for other in self.directory.at(key.address) if other[1:] == key[1:])
-        return None if any(is_truncated_id(when_ready(name)) for name in its_names) else ""
+        # It has no running container record. Only a Docker or Podman container has its truncated ID among its
+        # DNS names. ``when_ready`` removes the prefix ``_unhealthy``.
+        its_names = (
+            other.hostname
+            for other in self.directory.at(key.address)
+            if (other.origin, other.container, other.address) == (key.origin, key.container, key.address)
+        )
+        is_docker_or_podman = any(is_truncated_id(when_ready(name)) for name in its_names)
+        return None if is_docker_or_podman else ""
 
     def _is_live(self, endpoint: RunningEndpoint, address: int) -> bool:
+        """Whether one of the DNS entries with this address belongs to the endpoint."""
         return any(map(endpoint.has, self.directory.at(address)))
 
 
 def _project(endpoint: RunningEndpoint) -> str:
+    """The ``Candidate.project``. Published ports ignore a project unless the record marks a backend."""
     return project_label(endpoint.project) if endpoint.is_backend else ""

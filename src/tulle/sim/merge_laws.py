@@ -24,8 +24,9 @@ BYSTANDER = PeerName(0xFFFF_FFFF_FFF0)
 def order_dependence(daemons: Sequence[Daemon], rng: Random, now: Instant) -> str:
     """Check the topology, the IPAM ring and the DNS names. Returns the first problem, or ""."""
     order = list(daemons)
-    again = [*order, *rng.sample(order, len(order))]
+    again = [*order, *rng.sample(order, len(order))]  # each daemon twice
     rng.shuffle(again)
+    # Each function merges the daemons' states in the given order, and returns a value to compare.
     for what, merged in (("the topology", _topology), ("the ring", _ring), ("the names", _names)):
         if merged(order, now) != merged(again, now):
             return f"{what} depends on the order of the messages"
@@ -52,8 +53,9 @@ def _ring(daemons: Sequence[Daemon], now: Instant) -> object:
 
 def _names(daemons: Sequence[Daemon], now: Instant) -> object:
     names = Nameserver(BYSTANDER, DOMAIN)
+    # A nameserver holds back the entries of unknown peers, so make all origins known.
     names.known_peers({entry.key.origin for daemon in daemons for entry in daemon.names.entries()})
     for daemon in daemons:
         for payload in daemon.names.encode_all("weave", now):
-            names.merge("weave", payload, daemon.name, False, now)
+            names.merge("weave", payload, daemon.name, broadcast=False, now=now)
     return names.entries()

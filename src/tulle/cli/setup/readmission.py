@@ -2,6 +2,9 @@
 
 For example, ``host revoke`` may have expelled this host together with the host that admitted it. The service
 restarts once with the new credentials. The host keeps its key, its addresses and its containers.
+
+``peers`` are the addresses of the hosts to join. In the daemon's report, "Name" is a peer ID, and "Router" is
+this host.
 """
 
 import time
@@ -40,25 +43,27 @@ def is_refused_by_own_cluster(session: Session, peers: tuple[str, ...], invitati
 
 def require_usable_key(session: Session) -> None:
     """Raise UserError if this host's key is revoked. Its daemon would not even present a join token."""
-    if own_states(session.client.get_json("report")) == {"revoked"} and (reason := _expulsion(session)):
+    states_of_own_keys = own_states(session.client.get_json("report"))  # of each key that this host has had
+    if states_of_own_keys == {"revoked"} and (reason := _expulsion(session)):
         raise UserError(reason)
 
 
 def readmit(session: Session, peers: tuple[str, ...], password: str | None, invitation: str | None) -> None:
     """Restart the service with the credentials, and wait until a peer admits this host. Raises UserError."""
-    if not service.runs_daemon(session):
+    if not service.runs_daemon(session):  # the systemd service does not run it, so the user must restart it
         reason = _refusal(session, peers) or "it was expelled"
         raise UserError(
             f"the cluster refuses this host ({reason}); restart the daemon with the join"
             " token in --invitation, or with the current password in --password-file"
         )
     before = service_settings.variables()
+    # None removes a variable from the service's settings.
     credentials = {"TULLE_INVITATION": invitation, "TULLE_PASSWORD": password, "TULLE_PASSWORD_FILE": None}
     with interruptible():
         service_settings.change_settings({**credentials, "TULLE_PEERS": " ".join(peers)})
         try:
             systemctl.restart()
-            connect_forgotten(session.client, peers)
+            connect_forgotten(session.client, peers)  # a restart alone does not undo ``host forget``
             _wait_until_connected(session, peers)
         except BaseException:
             service_settings.restore_settings(before)
@@ -83,6 +88,7 @@ def _is_connected(session: Session, peers: tuple[str, ...]) -> bool:
 
 
 def _refusal(session: Session, peers: tuple[str, ...]) -> str:
+    """Why one of these peers refuses this host; "" if none has."""
     return next(filter(None, (refusal_by(session.client, peer) for peer in peers)), "")
 
 

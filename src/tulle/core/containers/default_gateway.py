@@ -5,11 +5,13 @@
     Docker's driver   ``moves_interface``      the driver arranges that, not this module
     attached          neither                  only for IPv6, and only with ``has_egress``
 
-An *attached* container was connected while it ran, for example by ``tulle container attach``.
+An *attached* container was connected while it ran, for example by ``tulle container attach``. An endpoint
+``has_egress`` if its IPv6 default route points to this host, or will.
 
-As soon as one container needs the gateway, the firewall forwards and masquerades for all networks that allow
-it (``network.routed``, ``RoutedNetworks``). Attached containers are on the same networks, but may reach only
-DNS and ping on the host. So the firewall also gets their addresses, and keeps them from other services.
+As soon as one container needs the gateway, ``RoutedNetworks`` makes the firewall forward and masquerade for
+the shared network, and for each isolated network that is neither internal nor has a gateway address of its
+own (``Network.routed``). Attached containers are on the same networks, but may reach only DNS and ping on the
+host. So the firewall also gets their addresses, and keeps them from other services.
 """
 
 import asyncio
@@ -31,7 +33,11 @@ log = logging.getLogger(__name__)
 
 
 class DefaultGateway:
-    """Keeps the firewall up to date. ``set_attached`` gives it the attached containers' addresses."""
+    """Keeps the firewall up to date. ``set_attached`` gives it the attached containers' addresses.
+
+    ``reconcile`` calls ``present`` for an endpoint, and waits for it. ``check`` and ``attached_check`` update
+    the firewall in the background, when an endpoint or a network has changed.
+    """
 
     def __init__(
         self,
@@ -112,7 +118,7 @@ class DefaultGateway:
     def _wanted(self) -> Routed:
         """The source for ``RoutedNetworks``: the subnets to route, and those that must have no egress."""
         if not self._is_needed:
-            return NOBODY
+            return NOBODY  # no subnets
         networks = self._networks.all()
         with_egress = [network.range for network in networks if network.routed]
         without_egress = [network.range for network in networks if not network.routed]

@@ -4,6 +4,9 @@ Most DNS records follow from a container record (``write_names``). Requests add 
 (``add_name``, ``remove_names``): the names from ``tulle container attach`` and from ``tulle dns add``.
 
 Callers use plain names. While a container is not ready, ``web`` is stored and gossiped as ``_unhealthy.web``.
+``when_not_ready`` adds that prefix, ``unready_form`` adds it unless the name gets too long, and
+``when_ready`` removes it.
+
 *Internal* DNS records are not names for clients: they tell other hosts a container's identities for allow
 rules, or its published ports.
 """
@@ -66,7 +69,7 @@ def write_names(runner: NodeRunner, container: ContainerRecord, veth: str) -> No
             if lower_case not in before:
                 nameserver.add(*record, now())
         except UserError as error:
-            kind = decode_name(record.hostname)[1]
+            _name, kind, _is_ready = decode_name(record.hostname)
             errors[kind] = error
     for record in registered() - wanted:
         nameserver.remove(*record, now())
@@ -78,9 +81,11 @@ def write_names(runner: NodeRunner, container: ContainerRecord, veth: str) -> No
 
 def add_name(nameserver: Nameserver, record: DnsRecord, is_ready: bool) -> bool:
     """Add one name, and return whether it is new. Raises UserError."""
-    hostname, before = record.hostname, nameserver.generation
+    hostname = record.hostname
+    before = nameserver.generation  # a counter that increases with each change
     if not is_ready and hostname == when_ready(hostname):  # unless a user has added ``_unhealthy`` already
-        hostname = unready_form(complete_inside(hostname, nameserver.domain))
+        fully_qualified = complete_inside(hostname, nameserver.domain)
+        hostname = unready_form(fully_qualified)
     nameserver.add(record.holder, hostname, record.address, now())
     return nameserver.generation != before
 
@@ -91,9 +96,10 @@ def remove_names(
     """Remove the matching names, ready or not, and return their number. An argument of None matches all."""
     removed = 0
     if hostname is not None:
-        marked = when_not_ready(of_container(hostname, nameserver.domain))
-        if is_hostname(marked):
-            removed = nameserver.remove(holder, marked, address, now())
+        fully_qualified = of_container(hostname, nameserver.domain)
+        with_prefix = when_not_ready(fully_qualified)
+        if is_hostname(with_prefix):  # otherwise it is too long, so the name was stored without the prefix
+            removed = nameserver.remove(holder, with_prefix, address, now())
     return removed + nameserver.remove(holder, hostname, address, now())
 
 

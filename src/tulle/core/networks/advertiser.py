@@ -2,7 +2,7 @@
 its routes and its Compose projects' names. See ``networks.host_advertisements``.
 
 The advertisement is a set of *facts*. They are grouped by their source, such as one veth, so that each source
-replaces only its own facts.
+replaces only its own facts. ``uses_network`` and the functions ``has_...`` are not tests: each builds a fact.
 
 Docker's IPAM driver holds an address that a user or Docker chose on an isolated network under the ident
 ``HOLDER@NETWORK-ID`` (the separator is ``ON``). So it can be advertised even while its container is stopped.
@@ -52,7 +52,7 @@ class Advertiser:
             self._advertise(before.veth, before.network, ())
 
     def held_changed(self, ident: str) -> None:
-        """The addresses of a stopped container, or of the host itself, have changed."""
+        """The addresses of a stopped container, or of the host itself (``EXPOSED_HOST``), have changed."""
         networks, held = self._runner.node.networks, self._addresses.held_by(ident)
         if ident == EXPOSED_HOST:
             self._advertise(ident, None, map(has_shared_address, held))
@@ -70,9 +70,13 @@ class Advertiser:
         self._advertise(f"project of {container_id}", None, facts)
 
     def _advertise(self, source: str, used: Network | None, facts: Iterable[Fact]) -> None:
-        """Replace the facts of a source, and gossip any change. ``used``: its network, if any."""
+        """Replace the facts of a source, and gossip any change.
+
+        ``used``: the network of an endpoint, which is recreated if another host has removed it. None for
+        other sources.
+        """
         networks = self._runner.node.networks
-        if networks is None:
+        if networks is None:  # no IPAM
             return
         has_changed = networks.advertise(source, used, facts)
         if has_changed:
@@ -80,7 +84,8 @@ class Advertiser:
 
     def _facts(self, endpoint: Endpoint) -> Iterator[Fact]:
         """What other hosts must know of a container."""
-        yield from (has_ipv6_beside(address.ip) for address in endpoint.addresses if endpoint.ipv6)
+        if endpoint.ipv6:  # beside each IPv4 address, it has the IPv6 address that is derived from it
+            yield from (has_ipv6_beside(address.ip) for address in endpoint.addresses)
         if endpoint.network.isolated:
             yield uses_network(endpoint.network)
             yield from self._chosen(endpoint.network, endpoint.addresses)
@@ -88,8 +93,8 @@ class Advertiser:
             yield from map(has_shared_address, endpoint.addresses)
 
     def _chosen(self, network: Network, addresses: Iterable[IPv4Interface]) -> Iterator[Fact]:
-        """The addresses on an isolated network that other hosts could allocate too, because IPAM does not
-        reserve them for this host.
+        """The facts for the addresses that a user or Docker chose on an isolated network, and that other
+        hosts could allocate too, because IPAM does not reserve them for this host.
         """
         for address in self._on_networks.outside_of_ring(network, addresses):
             yield has_isolated_address(network.id, address)

@@ -6,6 +6,9 @@
    consist of zeros, and differ only in their length.
 3. One test frame is so large that it can only arrive in fragments. The others must arrive whole, and measure
    the MTU (``weave_mtu``).
+
+The search for the MTU needs an upper limit. To get it, this end tries to send a ``DISCOVERY`` frame. Its
+kernel refuses that and reports the path MTU (``refused``), which starts the search (``MtuSearch.limit``).
 """
 
 from math import inf
@@ -35,6 +38,9 @@ knows, with which the search begins."""
 REVIEW = 300.0
 """Seconds until fragmentation and the kernel's path MTU are checked again."""
 
+_DISCOVERY_TIMEOUT = 1.0
+"""Seconds to wait for the kernel to refuse ``DISCOVERY``. Then the search begins with the MTU in use."""
+
 FRAGMENTATION_RETRY = 1.0
 FRAGMENTATION_TRIES = 3
 """The fragmentation test fails if a single fragment is lost, so it is repeated; Weave Net does not do
@@ -62,8 +68,8 @@ class WeavePathMonitor:
         self._setup = setup
         self._short_id = setup.short_id
         self._endpoint = setup.candidates[0] if setup.is_initiator and setup.candidates else None
+        """The peer's UDP address, which follows the source of its heartbeats. None: nothing can be sent."""
         self._heartbeat = heartbeat(setup.conn_uid)
-        self._next_heartbeat = inf
         self._confirmed = False  # outbound: the other end has confirmed a heartbeat of ours
         self._heard_at: float | None = None  # inbound: the time of its last heartbeat
         self._heartbeats_pass = False  # both directions work, so tests are sent
@@ -72,12 +78,13 @@ class WeavePathMonitor:
         self._mtu = MtuSearch(overlay_mtu(_USUAL_SIZE, setup.encrypted))
         self._fragments_pass = False
         self._fragment_tries = 0
+        # The timers, in monotonic seconds; ``inf`` if not scheduled. ``_mtu`` has the timer of the MTU tests.
+        self._next_heartbeat = inf
         self._next_fragment_test = self._next_discovery = inf
-        self._discovery_timeout_at = inf
-        """When to stop waiting for the kernel to refuse ``DISCOVERY``, and keep the current MTU."""
+        self._discovery_timeout_at = inf  # runs only while the search has no upper limit (``_mtu.known``)
         self._reply_budget = TokenBucket(REPLIES_PER_SECOND, REPLIES_PER_SECOND)
-        self._counters = PathCounters(0, 0, 0, 0)
-        self._reported_target: UsePath | None = None  # the last ``UsePath`` command
+        self._counters = PathCounters(sent=0, received=0, expected=0, dropped=0)
+        self._last_use_path: UsePath | None = None
         self._events: list[PathEvent] = []
 
     # The methods of ``PathMonitor``
@@ -147,7 +154,7 @@ class WeavePathMonitor:
         if self._heartbeats_pass:
             self._send_due_tests(now.mono)
             self._update_state(now.mono)  # a test may have timed out
-        self._update_target()
+        self._report_use_path()
 
     def next_deadline(self) -> float:
         if not self._heartbeats_pass:
@@ -181,7 +188,7 @@ class WeavePathMonitor:
     # Heartbeats
 
     def _heartbeat_received(self, source: UdpAddress, now: float) -> None:
-        first = self._heard_at is None or now - self._heard_at > SILENCE
+        needs_confirmation = self._heard_at is None or now - self._heard_at > SILENCE
         self._heard_at = now
         if source != self._endpoint:  # reply there; a new address is a new path, whose tests start again
             has_moved = self._endpoint is not None
@@ -190,7 +197,7 @@ class WeavePathMonitor:
             if has_moved and self._confirmed:
                 self._mtu = MtuSearch(overlay_mtu(_USUAL_SIZE, self._setup.encrypted))
                 self._restart_tests(now)
-        if first:
+        if needs_confirmation:
             self._events.append(SendControlMessage(CONNECTION_ESTABLISHED, b""))
 
     def _silent_at(self) -> float:
@@ -232,6 +239,7 @@ class WeavePathMonitor:
     # Tests
 
     def _restart_tests(self, now: float) -> None:
+        """Make the fragmentation test and ``DISCOVERY`` due. The MTU tests follow from the latter."""
         self._fragments_pass = False
         self._fragment_tries = 0
         self._next_fragment_test = self._next_discovery = now
@@ -241,14 +249,14 @@ class WeavePathMonitor:
             self._test_fragmentation(now)
         if self._next_discovery <= now:
             self._next_discovery = now + REVIEW
-            self._discovery_timeout_at = inf if self._mtu.known else now + FRAGMENTATION_RETRY
+            self._discovery_timeout_at = inf if self._mtu.known else now + _DISCOVERY_TIMEOUT
             self._send(bytes(DISCOVERY))
         if self._discovery_timeout_at <= now:
             self._discovery_timeout_at = inf
             self._mtu.limit(self._mtu.in_use, now)
-        size = self._mtu.due_probe(now)
-        if size is not None:
-            self._send(bytes(size + ETHERNET_HEADER))
+        mtu_to_test = self._mtu.due_probe(now)
+        if mtu_to_test is not None:
+            self._send(bytes(mtu_to_test + ETHERNET_HEADER))
 
     def _test_fragmentation(self, now: float) -> None:
         """Send the fragmentation test. After several unconfirmed tries, conclude that fragments do not
@@ -278,22 +286,23 @@ class WeavePathMonitor:
     # Commands for the transport
 
     def _send(self, message: bytes, df: bool = True) -> None:
+        """``df``: set the IP flag "don't fragment"."""
         if self._endpoint is not None:
             self._events.append(SendMessage(self._setup.path, self._endpoint, message, df=df))
 
-    def _update_target(self) -> None:
+    def _report_use_path(self) -> None:
         """Report changes of the destination of frames and their maximum size."""
         if self._endpoint is None:
             return
-        target = UsePath(
+        command = UsePath(
             path=self._setup.path,
-            short_id=self._short_id if self._is_up else None,
+            short_id=self._short_id if self._is_up else None,  # None: send no frames on this path
             endpoint=self._endpoint,
             size=datagram_size(self._mtu.in_use, self._setup.encrypted),
             group=0,  # no limit for the datagrams that are encrypted together
             fragments=self._fragments_pass,
             tentative=self._mtu.tentative,
         )
-        if target != self._reported_target:
-            self._reported_target = target
-            self._events.append(target)
+        if command != self._last_use_path:
+            self._last_use_path = command
+            self._events.append(command)

@@ -3,8 +3,9 @@
 Without the copy, a container would accept all connections when it restarts after the state file is lost, or
 when it is connected again after ``cluster leave``.
 
-Only ``StoredPolicy.command`` needs the copy, because the engine keeps the labels. A container without an
-engine is left out too, because its rules end with its interface.
+Only the rules that a user has set with ``tulle policy`` (``StoredPolicy.command``) need the copy, because the
+engine keeps the labels. A container without an engine is left out too, because its rules end with its
+interface.
 """
 
 import asyncio
@@ -42,6 +43,7 @@ class OutsideCopy:
         stored.command_listeners.append(self.check.request)
 
     async def _write(self) -> float | None:
+        """Write the copy. Returns the seconds until ``check`` tries again; None if it has succeeded."""
         commands = _to_copy(self._stored.all())
         content = msgspec.json.encode(commands, order="sorted") if commands else b""
         try:
@@ -59,7 +61,7 @@ class OutsideCopy:
 
 
 def uncopied(policies: Mapping[str, StoredPolicy], state_dir: str) -> dict[str, StoredPolicy]:
-    """The rules that the copy should have, but lacks."""
+    """The rules that the copy should have, but lacks. ``cluster leave`` warns that it loses them."""
     copied = _read(safeguards.path_of(state_dir, safeguards.POLICIES))
     return {
         ident: policy

@@ -13,9 +13,9 @@ from tulle.resources.policy import ALLOW_ALL, NoPolicy, Rules
 class VethState(msgspec.Struct):
     """The state of one veth. Times are monotonic. Only ``VethStates.set_rules`` changes ``rules``."""
 
-    first_seen: float | None = None
+    first_seen: float | None = None  # its endpoint's first event; None: a previous daemon connected it
     is_handled: bool = False  # whether this daemon has applied rules, and not only a previous daemon
-    rules: Rules | NoPolicy = ALLOW_ALL  # as last applied
+    rules: Rules | NoPolicy = ALLOW_ALL  # as last applied. ``ALLOW_ALL`` is the only ``NoPolicy``
     project: Project | None = None  # for which the names in ``rules`` were resolved
     retry_at: float | None = None  # after an error, or while names are incomplete
     problem: RulesProblem | None = None
@@ -24,7 +24,8 @@ class VethState(msgspec.Struct):
 class VethStates:
     """The states by veth. An index by sender finds the veths whose rules a changed DNS record affects.
 
-    ``short`` removes the domain from a sender's name, which gives the spelling that the index uses.
+    A sender is what a rule allows to connect (``who``), such as a DNS name or an address. ``short`` removes
+    the domain from a sender's name, which gives the spelling that the index uses.
     """
 
     def __init__(self, short: Callable[[str], str]) -> None:

@@ -1,8 +1,9 @@
 """Tells other hosts this host's ``--published-addresses``, and reads theirs.
 
 The option limits the host addresses at which published ports open. A new host inherits it from its cluster,
-and ``unrestricted_host`` warns about a host that lacks it. Each host gossips the option in its
-``HostRecord``. Hosts with tulle 0.16 send and serve an RPC request instead.
+and the module ``unrestricted_host`` warns about a host that lacks it. Each host gossips the option in its
+``HostRecord``, as subnets separated by commas; "" means no limit. Hosts with tulle 0.16 send and serve an RPC
+request instead.
 """
 
 from collections.abc import Callable, Iterable
@@ -16,8 +17,8 @@ from tulle.node.node import Node
 
 PUBLISHED_ADDRESSES = Subject("ingress-addresses", NoneType, str)
 MAX_ASKED = 8
-"""How many other hosts' options a host reads. More would miss fewer restrictions, but each start would cause
-more requests."""
+"""How many hosts the callers of ``limits_of`` pass to it. More would miss fewer restrictions, but each start
+would cause more requests."""
 
 
 class OwnLimits:
@@ -50,7 +51,7 @@ async def limits_of(peers: Iterable[PeerName], node: Node, rpc: Rpc) -> dict[Pee
         record, running = node.containers.host_record(peer), node.mesh.peers().get(peer)
         if record and running and record.uid == running.uid and record.published_addresses is not None:
             known[peer] = record.published_addresses
-        else:  # 0.16, or a record from before its restart
+        else:  # it runs 0.16 or has not inherited the option, or the record is from an earlier run (UID)
             unknown.append(peer)
     responses = await rpc.call_each(unknown, PUBLISHED_ADDRESSES, None)
     return known | {peer: response for peer, response in responses.items() if isinstance(response, str)}

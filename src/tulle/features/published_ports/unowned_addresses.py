@@ -22,7 +22,8 @@ INTERVAL = 5.0
 """Seconds between two requests about an address."""
 
 
-def _is_of_one_host(address: str) -> bool:
+def _is_specific(address: str) -> bool:
+    """Whether a port's address belongs to one host, unlike "" (no address), loopback and 0.0.0.0 or ::."""
     return bool(address) and not ip_address(address).is_loopback and not ip_address(address).is_unspecified
 
 
@@ -33,7 +34,8 @@ class UnownedAddresses:
         self, rpc: Rpc, hosts: Hosts, ports: Callable[[], list[Port]], opens: Callable[[str], bool]
     ) -> None:
         self._rpc, self._hosts, self._ports, self._opens = rpc, hosts, ports, opens
-        self._owners: dict[str, PeerName | None] = {}  # by address; None: no host has confirmed it
+        self._owners: dict[str, PeerName | None] = {}
+        """The result of the last check, by specific address. None: no host has confirmed the address."""
         self.check = Check("the addresses of published ports", self._ask, INTERVAL)
         rpc.serve(SUBJECT, self._has_address)
 
@@ -42,15 +44,17 @@ class UnownedAddresses:
         return address in [*map(str, own)] and self._opens(address)
 
     async def _ask(self) -> None:
-        addresses = {port.address for port in self._ports() if _is_of_one_host(port.address)}
+        addresses = {port.address for port in self._ports() if _is_specific(port.address)}
         self._owners = {address: await self._owner(address) for address in addresses}
 
     async def _owner(self, address: str) -> PeerName | None:
         likely = self._owners.get(address) or self._hosts.me
-        everybody = self._hosts.connected()
-        for hosts in (everybody & {likely}, everybody - {likely}):
+        connected = self._hosts.connected()
+        first_round, second_round = connected & {likely}, connected - {likely}
+        for hosts in (first_round, second_round):
             for host, response in (await self._rpc.call_each(hosts, SUBJECT, address)).items():
-                if response is True:  # an error means Weave Net or a silent host, which are reported
+                # An error in place of a response means Weave Net or a silent host, which are reported anyway.
+                if response is True:
                     return host
         return None
 

@@ -7,7 +7,7 @@ from itertools import islice
 import msgspec
 from msgspec.structs import asdict, astuple
 
-from tulle.features.traffic.partners import name_of
+from tulle.features.traffic.partners import name_of as container_name_of
 from tulle.host.maps.traffic import Pair, PairTraffic
 from tulle.networks.endpoints import Change, Endpoint, Endpoints
 from tulle.networks.network import Network
@@ -15,7 +15,7 @@ from tulle.node.node import Node
 from tulle.report.schema import MAX_COUNTED, ContainerReport, ContainerTotals, NetworkTotals
 
 MAX_ENDED = 1000
-"""How many removed endpoints are remembered until their last traffic is read."""
+"""With more removed endpoints than this, their last traffic is read immediately, so they can be forgotten."""
 
 
 class Volume(msgspec.Struct):
@@ -69,21 +69,24 @@ class TrafficTotals:
         """Endpoints that were removed since the last reading, by MAC address."""
 
     def add(self, new: Mapping[Pair, PairTraffic]) -> None:
-        """Count what the kernel has counted since the last call."""
+        """Add what the kernel has counted since the last call, by source and target MAC address."""
         by_mac = self._removed | {endpoint.mac: endpoint for endpoint in self._endpoints}
         self._removed = {}
         for pair, traffic in new.items():
-            for mac, add in ((pair.source, Volume.add_sent), (pair.target, Volume.add_received)):
-                endpoint = by_mac.get(mac.hex(":"))
-                if endpoint is not None:
-                    add(self._by_network[self.name_of(endpoint.network)], traffic)
-                    add(self._by_veth[endpoint.veth], traffic)
+            if (sender := by_mac.get(pair.source.hex(":"))) is not None:
+                self._by_network[self.name_of(sender.network)].add_sent(traffic)
+                self._by_veth[sender.veth].add_sent(traffic)
+            if (receiver := by_mac.get(pair.target.hex(":"))) is not None:
+                self._by_network[self.name_of(receiver.network)].add_received(traffic)
+                self._by_veth[receiver.veth].add_received(traffic)
+        # Drop the counters of what no longer exists. A removed endpoint's traffic stays in its network's sum.
         for veth in self._by_veth.keys() - {endpoint.veth for endpoint in self._endpoints}:
             del self._by_veth[veth]
         for name in self._by_network.keys() - self._existing():
             del self._by_network[name]
 
     def _existing(self) -> set[str]:
+        """The names of the cluster's networks."""
         networks = self._node.networks.live.values() if self._node.networks else ()
         return {self._shared_network, *(network.name for network in networks)}
 
@@ -101,14 +104,14 @@ class TrafficTotals:
 
         ``rows`` are the status report's rows for all containers, from which the names come.
         """
-        known = {row.mac: row for row in rows}
+        row_by_mac = {row.mac: row for row in rows}
         found = defaultdict[tuple[str, str, str], Volume](Volume)
         for endpoint in islice(self._endpoints, MAX_COUNTED):
-            row = known.get(endpoint.mac)
+            row = row_by_mac.get(endpoint.mac)
             if row is not None:
-                name = name_of(row, self._node, endpoint.network)
-                who = row.container, name, self.name_of(endpoint.network)
-                found[who].add(self._by_veth[endpoint.veth])
+                name = container_name_of(row, self._node, endpoint.network)
+                network = self.name_of(endpoint.network)
+                found[row.container, name, network].add(self._by_veth[endpoint.veth])
         return [
             ContainerTotals(container=container, name=name, network=network, **asdict(volume))
             for (container, name, network), volume in found.items()

@@ -8,6 +8,8 @@ search domains, it avoids this by putting its own domain first. For other contai
   application would already have got its answer under the first search domain.
 - Under the first search domain, the machine wins if the upstream server has a record for exactly this name.
   Otherwise the container wins. A wildcard record is ignored, because it would hide all containers.
+
+Names and domains of the type ``bytes`` are in DNS wire format: each label follows its length.
 """
 
 import asyncio
@@ -49,7 +51,8 @@ class SearchDomains:
     """Applies the rule above to the queries from the containers of ``redirects``."""
 
     def __init__(self, redirects: Redirects) -> None:
-        self._locate, self._scope = redirects.locate, redirects.scope
+        self._locate = redirects.locate  # finds the endpoint with an IP address
+        self._scope = redirects.scope  # what the redirection of queries has read from each container's files
         self._domains: _Cache[Container, Domains] = {}
         self._is_machine: _Cache[tuple[Container, bytes], bool] = {}
         """By container and name: whether an external machine has the name. It is cached so that the A and
@@ -62,8 +65,9 @@ class SearchDomains:
         """tulle's answer if the query is a container's name plus the client's first search domain, and no
         external machine has that name. Otherwise None, and the caller forwards the query.
         """
-        found = answers.answer_searched(query, address_of(client).packed, tcp)
-        endpoint = self._locate(address_of(client)) if found else None
+        # Each split of the name into a container's name and a domain, with the reply for that container.
+        splits = answers.answer_searched(query, address_of(client).packed, tcp)
+        endpoint = self._locate(address_of(client)) if splits else None
         if endpoint is None:
             return None
         container = endpoint.container
@@ -72,13 +76,15 @@ class SearchDomains:
         except OSError as error:  # this host has no free thread
             log.debug("the search domains of %s are not known: %s", container.shown, error)
             return None
-        for searched in found:
-            # ``found`` has each split of the name into a container's name and a domain. ``domains`` has only
-            # first search domains, with the ``ndots`` below which applications append them.
-            if searched.dots < domains.get(searched.domain, 0):
+        for split in splits:
+            # Applications first append a search domain to a name with fewer than ``ndots`` dots. ``domains``
+            # has only first search domains, so the 0 rules all other domains out.
+            ndots = domains.get(split.domain, 0)
+            if split.dots < ndots:
                 name = parse(query).name
-                look_up = partial(_has_own_record, name, searched.domain, ask)
-                return None if await _cached(self._is_machine, (container, name), look_up) else searched.reply
+                look_up = partial(_has_own_record, name, split.domain, ask)
+                is_machine = await _cached(self._is_machine, (container, name), look_up)
+                return None if is_machine else split.reply
         return None
 
     async def _read_domains(self, container: Container) -> Domains:
@@ -105,7 +111,7 @@ async def _cached[Key, Value](
             cache.clear()
         result = asyncio.ensure_future(look_up())
         cache[key] = now, result
-    return await asyncio.shield(result)
+    return await asyncio.shield(result)  # a cancelled query must not cancel the lookup for the others
 
 
 async def _has_own_record(name: bytes, domain: bytes, ask: AskUpstream) -> bool:
@@ -114,8 +120,9 @@ async def _has_own_record(name: bytes, domain: bytes, ask: AskUpstream) -> bool:
     A wildcard is recognized by a lookup of a random name in ``domain``, which then gets the same records.
     """
     label = secrets.token_hex(8).encode()
+    random_name = bytes([len(label)]) + label + domain
     records = await _records(name, ask)
-    return bool(records) and records != await _records(bytes([len(label)]) + label + domain, ask)
+    return bool(records) and records != await _records(random_name, ask)
 
 
 async def _records(name: bytes, ask: AskUpstream) -> set[str]:

@@ -2,8 +2,8 @@
 
 systemd keeps the listening socket of a socket unit open, and passes it to the service that it starts. So the
 service runs exactly while one of systemd's children has that socket too, which /proc shows. This method needs
-neither D-Bus nor the unit's name. It also notices a service that is still stopping, because a service closes
-its socket first.
+neither D-Bus nor the unit's name. A service that is still stopping already appears as stopped, because it
+closes its socket first.
 """
 
 import asyncio
@@ -27,14 +27,15 @@ _MAX_DESCRIPTORS = 256
 class SocketActivation:
     """Checks one socket file.
 
-    It remembers the running server's descriptor, so a check costs one system call until that server stops.
+    The *server* is the service's process that has the socket. Its descriptor is remembered, so a check costs
+    one system call until that server stops.
     """
 
     def __init__(self, path: str) -> None:
         self._path = path
         self._server: tuple[str, str] | None = None
         """The path of the server's descriptor in /proc/PID/fd, and the socket to which that link points."""
-        self._plain_file: tuple[int, int] | None = None
+        self._unmanaged_file: tuple[int, int] | None = None
         """The ``file_identity`` of the socket file, once it is known that systemd does not manage it."""
 
     async def would_start_service(self) -> bool:
@@ -57,19 +58,19 @@ class SocketActivation:
             return False
 
     def _file_to_check(self) -> tuple[int, int] | None:
-        """The ``file_identity``; None if the file is missing, or known not to be managed by systemd."""
+        """The ``file_identity``; None if the file is missing or unmanaged, or if systemd does not run."""
         file = file_identity(self._path)
-        return file if file != self._plain_file and os.access(_SYSTEMD_RUNS, os.F_OK) else None
+        return file if file != self._unmanaged_file and os.access(_SYSTEMD_RUNS, os.F_OK) else None
 
     def _only_systemd_listens(self, file: tuple[int, int]) -> bool:
         listeners = _listeners(self._path)
         if not listeners:
-            self._plain_file = None
+            self._unmanaged_file = None
             return False
         # systemd must have every listener. A server that was started by hand replaces the file with its own
         # socket, but systemd's socket is still listed under that path too.
         if not all(_find_descriptor(_SYSTEMD, {listener}, limit=None) for listener in listeners):
-            self._plain_file = file
+            self._unmanaged_file = file
             return False
         for pid in (_PROCESSES / "1/task/1/children").read_text().split():
             with suppress(FileNotFoundError, ProcessLookupError):  # it has exited

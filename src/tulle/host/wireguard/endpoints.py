@@ -47,6 +47,9 @@ _CHAIN = nft.Chain("arriving", "input", "filter", 312)
 class EndpointReconciler:
     """Carries out corrections (*orders*), and periodically reads the kernel's endpoints.
 
+    An order moves a peer from the endpoint ``roamed``, the old path, to ``wanted``, the new path. Its
+    ``local_ip`` is this host's address on the new path.
+
     ``report`` gets each reading: the endpoint of each peer, by public key. The owner must run ``check``.
     """
 
@@ -80,7 +83,7 @@ class EndpointReconciler:
             await asyncio.to_thread(self._table.write, ROAMING.commands([_CHAIN], rules, [ports]))
             self._device.restore_endpoints([order.key for order in orders])
             await asyncio.sleep(HOLD)
-        await asyncio.to_thread(self._table.remove)
+        await asyncio.to_thread(self._table.remove)  # the rules no longer apply, but their table would stay
         self._report(await asyncio.to_thread(self._device.endpoints))
 
 
@@ -109,15 +112,16 @@ def _rules(order: CorrectEndpoint) -> list[nft.Rule]:
     family = "ip6" if is_ipv6(roamed.ip) else "ip"
     source, source_port = field(family, "saddr"), field("udp", "sport")
     on_old_path = [
-        match(field("udp", "dport"), "@held"),
+        match(field("udp", "dport"), "@held"),  # the expiring set of ``_reconcile``
         match(source, roamed.ip.partition("%")[0]),
         match(source_port, roamed.port),
     ]
+    no_comment = ""
     if is_ipv6(roamed.ip) != is_ipv6(wanted.ip) or "%" in wanted.ip:  # "%": a link-local address
-        return [(_CHAIN.name, "", [*on_old_path, DROP])]
+        return [(_CHAIN.name, no_comment, [*on_old_path, DROP])]
     local = put(field(family, "daddr"), order.local_ip)
     changes = [put(source, wanted.ip), put(source_port, wanted.port), local]
-    return rewriting(_CHAIN.name, "", on_old_path, changes, ACCEPT)
+    return rewriting(_CHAIN.name, no_comment, on_old_path, changes, ACCEPT)
 
 
 def _source_address(remote: UdpAddress) -> str:

@@ -31,7 +31,7 @@ _Address = IPv4Address | IPv6Address
 
 
 class Tunnel(NamedTuple):
-    """A VPN client: its public key, its address, and the container network that it may reach."""
+    """A VPN client: its public key, its address, and the subnet of a container network that it may reach."""
 
     key: bytes
     address: IPv4Address
@@ -41,7 +41,7 @@ class Tunnel(NamedTuple):
 class ClientTunnels:
     """Keeps the WireGuard peers, routes and firewall rules of the VPN clients that connect to this host.
 
-    It is also a ``Part`` of the reconciler.
+    It is also a ``Part`` of the kernel's reconciler, which calls ``differences`` to find what needs repair.
     """
 
     def __init__(self, firewall: Firewall, bridge: str) -> None:
@@ -101,15 +101,14 @@ class ClientTunnels:
         addresses = {4: frozenset[_Address](tunnel.address for tunnel in tunnels)}
         if self.has_ipv6():
             addresses[6] = frozenset(with_prefix(tunnel.address) for tunnel in tunnels)
-        return [
-            _Peers(self._device, {tunnel.key: str(tunnel.address) for tunnel in tunnels}),
-            *(
-                _Routes(self._device, version, addresses[version], table)
-                for version in addresses
-                for table in (RESOLVER_TABLE, MAIN_TABLE)
-            ),
-            *([Forwarding(self._bridge), Forwarding(self._bridge, self._device)] if tunnels else []),
+        objects: list[KernelObject] = [
+            _Peers(self._device, {tunnel.key: str(tunnel.address) for tunnel in tunnels})
         ]
+        for version, ips in addresses.items():
+            objects += [_Routes(self._device, version, ips, table) for table in (RESOLVER_TABLE, MAIN_TABLE)]
+        if tunnels:  # turn forwarding on for the bridge, and for the WireGuard device
+            objects += [Forwarding(self._bridge), Forwarding(self._bridge, link=self._device)]
+        return objects
 
 
 def _client_peers(device: str) -> dict[bytes, Peer]:
@@ -122,7 +121,10 @@ def _client_peers(device: str) -> dict[bytes, Peer]:
 
 @dataclass(frozen=True, slots=True)
 class _Peers:
-    """A ``KernelObject``: the device has exactly these VPN clients. ``addresses`` is by public key."""
+    """A ``KernelObject``: the device has exactly these VPN clients. ``addresses`` is by public key.
+
+    Each client is also allowed the IPv6 address that is derived from its address (``Peer.has_ipv6``).
+    """
 
     device: str
     addresses: Mapping[bytes, str]
@@ -135,7 +137,7 @@ class _Peers:
 
     def restore(self, rtnl: Rtnl) -> None:
         gone = _client_peers(self.device).keys() - self.addresses.keys()
-        wanted = [Peer(key, address, None, has_ipv6=True) for key, address in self.addresses.items()]
+        wanted = [Peer(key, address, endpoint=None, has_ipv6=True) for key, address in self.addresses.items()]
         with WireguardSocket() as wireguard:
             wireguard.change_peers(self.device, wanted, gone)
 
@@ -161,7 +163,7 @@ class _Routes:
     def _in_kernel(self, rtnl: Rtnl) -> dict[_Address, Route]:
         index = interfaces.index_of(self.device) or 0
         found = rtnl.dump(netlink.list_routes(self.table, index, netlink.FAMILY[self.version]))
-        ours = [route for route in found if route.metric == METRIC]
+        ours = [route for route in found if route.metric == METRIC]  # the metric marks tulle's routes
         return {ip_address(route.destination): route for route in ours}
 
     def _addition(self, address: _Address) -> Request:

@@ -46,14 +46,14 @@ class LinkLog:
         self._emit(Log("debug" if was_refused else "info", f"{describe(link)}: connected"))
 
     def ended(self, link: Link, reason: str, was_up: bool, kind: DialFailure, now: Instant) -> None:
-        """Log a closed connection. ``was_up``: it was the link to its peer."""
+        """Log a closed connection. ``was_up``: it passed the handshake, and became the link to its peer."""
         ip = link.remote[0]
         if was_up and kind is not DialFailure.REJECTED:  # the host was accepted, so its failures are over
             is_shown = True
             self._last_seen = {failure: seen for failure, seen in self._last_seen.items() if failure.ip != ip}
         else:
             is_shown = self._is_new(_Failure(ip, reason, was_up), now.mono)
-            is_unauthenticated = link.hello is None and not link.outbound
+            is_unauthenticated = link.hello is None and not link.outbound  # it has not said who it is
             if is_shown and is_unauthenticated:
                 is_shown = self._unauthenticated_lines.take(now.mono)
         text = "closed until traffic needs it" if reason is Planned.IDLE else reason

@@ -75,7 +75,7 @@ class Problems:
         problem. The problem ends when one of these hosts passes a handshake (``accepted``) with a peer ID
         other than ``shared_id``.
         """
-        long_ago = _Sighting(mono=-MEMORY_SECONDS)
+        long_ago = _Sighting(mono=-MEMORY_SECONDS)  # makes an unknown problem look like an expired problem
         last = self._seen.pop((about, text), long_ago)  # removed and added, to keep the oldest problem first
         is_new = mono - last.mono >= MEMORY_SECONDS
         self._seen[about, text] = _Sighting(mono, hosts, shared_id, times=1 if is_new else last.times + 1)
@@ -86,7 +86,7 @@ class Problems:
 
     def accepted(self, host: str, peer: PeerName) -> None:
         """This host has passed the checks of a handshake as ``peer``: forget the problems that this
-        solves."""
+        solves. They are those that concern the host, unless it still has the duplicate peer ID."""
         self._seen = {
             key: last for key, last in self._seen.items() if host not in last.hosts or peer == last.shared_id
         }

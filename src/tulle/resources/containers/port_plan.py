@@ -5,6 +5,11 @@ port's queue (``resources/port_queue.py``). It ends ``KEPT_SECONDS`` after the h
 port was removed. A claim that has lost to another project ends immediately, except after ``tulle project
 claim``. In such a handover, the previous project keeps its claim and serves until the new owner has a ready
 backend.
+
+Rival claims rank by ``generation``, and then by ``tenure``, which grows while a claim is in use (``aged``). A
+first claim has the generation ``FIRST``, and a user's command gives a higher one. ``owners.owner`` returns
+the winning claim on a port, not a host. Another host can cancel a claim with a statement that it has ended
+(``owners.endings``). The module ``claims`` has the details.
 """
 
 from collections.abc import Iterable, Mapping, Sequence
@@ -38,11 +43,15 @@ class PortUse(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def port_claims(project: str, own: Iterable[Claim], use: PortUse, is_due: IsDue) -> list[Claim]:
-    """The claims on ports that this host should have for a project. ``own`` are its present ones."""
-    owners, claims = use.owners, dict[str, Claim]()
+    """The claims on ports that this host should have for a project. ``own`` are its present ones.
+
+    ``is_due(key, seconds)`` is a timer: it is true once successive plans have asked about ``key`` that long.
+    """
+    owners = use.owners
+    claims: dict[str, Claim] = {}  # by ``subject``, the port as text
     for claim in own:  # keep or end the present claims
         if (port := port_in(claim.subject)) is None or owners.endings.of(claim):
-            continue
+            continue  # invalid or cancelled
         kept_seconds = KEPT_SECONDS if project else KEPT_WITHOUT_PROJECT
         owner = owners.owner(port) or claim
         is_requested = any(map(port.overlaps, use.requested))
@@ -53,16 +62,18 @@ def port_claims(project: str, own: Iterable[Claim], use: PortUse, is_due: IsDue)
         elif owner.generation > claim.generation >= FIRST and not _is_ready(owner, use.queues.get(port)):
             claims[claim.subject] = claim  # a user's command has beaten it, and the handover is in progress
     for port in use.served:  # add the missing claims
-        new, best = owners.endings.renewed(new_claim(port, project)), owners.owner(port)
+        new = owners.endings.renewed(new_claim(port, project))  # with a generation above all ended claims
+        winner = owners.owner(port)
         queue = use.queues.get(port)
-        if best is not None and best.project == project:
-            claims.setdefault(new.subject, _with_rank(new, best))
-        elif best is None and queue is not None and first_project(queue) == project_label(project):
+        if winner is not None and winner.project == project:
+            claims.setdefault(new.subject, _with_rank(new, winner))
+        elif winner is None and queue is not None and first_project(queue) == project_label(project):
             claims.setdefault(new.subject, new)
     return list(claims.values())
 
 
 def _is_ready(owner: Claim, queue: Sequence[InQueue] | None) -> bool:
+    """Whether the project that has won a port has a ready backend in the port's queue."""
     return any(entry.is_ready and entry.project == project_label(owner.project) for entry in queue or ())
 
 

@@ -2,6 +2,9 @@
 
 Sets list a pod by its IPv4 address as an integer. Its IPv6 address is that address under a fixed prefix.
 
+A policy's subjects are the pods that it selects. As in Kubernetes, a peer here is the other end of a
+subject's connection, not a host of the mesh.
+
 The structs have ``gc=False``: there can be thousands of policies, and Python's garbage collector stops all
 threads while it scans them.
 """
@@ -53,7 +56,7 @@ class AllowRule(Struct, frozen=True, gc=False):
 
     The ranges of an egress rule may contain addresses of nodes that the rule does not allow.
     ``excludes_own_node`` takes all addresses of this node out of the ranges, and ``excluded_nodes`` names a
-    set with the addresses that the excluded nodes have on the pod network.
+    set with the addresses that the excluded nodes have on the pod network, or is "" if there is no such set.
     """
 
     peers: tuple[AddressRange | str, ...]
@@ -63,7 +66,8 @@ class AllowRule(Struct, frozen=True, gc=False):
 
 
 class CompiledPolicy(Struct, frozen=True, gc=False):
-    """One direction of the policy ``key``. ``subjects`` names the set of this node's pods that it selects."""
+    """One direction of a policy. ``key`` is its "namespace/name" in Kubernetes, and ``subjects`` the name of
+    the set with its subjects on this node."""
 
     key: str
     direction: Direction
@@ -76,8 +80,8 @@ class Ruleset(NamedTuple):
     ``policies`` and the sets are keyed by generated names. A policy's name changes with its content.
 
     ``isolated`` has the pods that may only have the connections that a policy allows, ``isolated_veths``
-    their host-side veths, and ``namespaces`` their Kubernetes namespaces. A set that has not changed is the
-    same object in the next ruleset.
+    their host-side veths, and ``namespaces`` the Kubernetes namespace of each such pod. A set that has not
+    changed is the same object in the next ruleset.
     """
 
     policies: Mapping[str, CompiledPolicy] = {}
@@ -108,7 +112,7 @@ class Ruleset(NamedTuple):
         """What this node does with a new connection. ``to_own_node``: the destination is this node."""
         subject, peer = (destination, source) if direction == "Ingress" else (source, destination)
         if pod_number(subject) not in self.isolated[direction]:
-            return Verdict(True, ())
+            return Verdict(allowed=True, policies=())
         selecting = self.selecting(direction, subject)
         allowing = {
             policy.key
@@ -117,7 +121,9 @@ class Ruleset(NamedTuple):
             if self._has_peer(rule, peer) and self._has_port(rule, destination, protocol, port)
             if not (to_own_node and rule.excludes_own_node)
         }
-        return Verdict(bool(allowing), tuple(sorted(allowing or {policy.key for policy in selecting})))
+        if allowing:
+            return Verdict(allowed=True, policies=tuple(sorted(allowing)))
+        return Verdict(allowed=False, policies=tuple(sorted({policy.key for policy in selecting})))
 
     def _has_peer(self, rule: AllowRule, address: Address) -> bool:
         for peer in rule.peers:

@@ -66,9 +66,9 @@ class Netavark:
         try:
             match arguments:
                 case ["create"]:
-                    result = await self._create(text)
+                    response = await self._create(text)
                 case ["setup", namespace]:
-                    result = await self._set_up(namespace, _parse(text, Call))
+                    response = await self._set_up(namespace, _parse(text, Call))
                 case ["teardown", _]:
                     call = _parse(text, Call)
                     # Disconnect only the endpoint with this container ID and interface name.
@@ -81,16 +81,22 @@ class Netavark:
                     raise UserError(f"{' '.join(arguments)[:60]!r} is not a call of netavark")
         except UserError as error:
             return False, msgspec.json.encode({"error": f"tulle: {error}"})
-        return True, msgspec.json.encode(result)
+        return True, msgspec.json.encode(response)
 
     async def _create(self, text: bytes) -> dict[str, Any]:
-        """Create a network on all hosts, unless another host has done so."""
-        wanted, response = network_request(_parse(text, CreatedNetwork)), _parse(text, dict[str, Any])
+        """Create a network on all hosts, unless another host has done so.
+
+        An existing network must have all that the user asks for (``is_same``). The response is Podman's own
+        description of the network, with Podman's subnets, DNS and IPAM turned off.
+        """
+        wanted = network_request(_parse(text, CreatedNetwork))
+        description = _parse(text, dict[str, Any])
         if wanted.name == self._shared:
             if not is_same(wanted, SHARED):
                 raise UserError(f"the network {wanted.name} has no options; choose another name")
         else:
-            found = self._connecting.networks.channel.find(wanted.name) or await self._create_in_turn(wanted)
+            existing = self._connecting.networks.channel.find(wanted.name)
+            found = existing or await self._create_under_lock(wanted)
             if found is not None and not is_same(wanted, found):
                 kind = "an internal network" if found.internal else "a network"
                 raise UserError(
@@ -98,9 +104,9 @@ class Netavark:
                     " of its options differ; leave them out, or choose another name",
                     409,
                 )
-        return {**response, "subnets": None, "dns_enabled": False, "ipam_options": OWN_ADDRESSES}
+        return {**description, "subnets": None, "dns_enabled": False, "ipam_options": OWN_ADDRESSES}
 
-    async def _create_in_turn(self, wanted: NetworkRequest) -> ClusterNetwork | None:
+    async def _create_under_lock(self, wanted: NetworkRequest) -> ClusterNetwork | None:
         """Create a network under the cluster-wide creation lock, and return None.
 
         If another host has meanwhile created a network with that name, return that network instead.
@@ -130,13 +136,14 @@ class Netavark:
         if name == self._shared:
             return None
         is_known = self._connecting.networks.channel.find(name) is not None
-        return name if is_known else name.removesuffix(second_name("", self._shared))
+        suffix = second_name("", self._shared)  # ".tulle", added if Podman has a local network with that name
+        return name if is_known else name.removesuffix(suffix)
 
 
 def connect_request(namespace: str, call: Call, network: str | None) -> ConnectRequest:
     """The container that ``setup`` describes. Podman adds the truncated ID to its aliases."""
     options = call.network_options
-    for name, value in (options.options or {}).items():
+    for name, value in (options.options or {}).items():  # no option is supported, so refuse the first
         option = f"{name[:80]}={value[:60]}"
         raise UserError(
             f"tulle has no option {option} for single containers; `podman network create` may have it"

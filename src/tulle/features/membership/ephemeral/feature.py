@@ -1,7 +1,8 @@
 """Plugs ephemeral hosts into the daemon.
 
 When an ephemeral host's lease expires, other hosts may reuse its addresses. So its fence then *closes*: the
-kernel cuts its containers off. ``_holder`` tracks the lease, and is None on a permanent host.
+kernel cuts its containers off. ``_holder`` is this host as the holder of its lease (``node.leases.holder``),
+not a holder of addresses. It is None on a permanent host, and so is ``_fence``.
 """
 
 import logging
@@ -51,11 +52,13 @@ class Ephemeral(Feature):
         """
         assert self._holder is not None
         assert self._fence is not None
-        self._fence.check_clock()
-        self._fence.start()
+        self._fence.check_clock()  # shortens the lease if the machine was suspended
+        self._fence.start()  # lets the fence open: the runtimes have started, so all addresses are known
         if self._holder.has_lease and self._holder.is_fenced:
+            # Inside the cluster's range: get each address back from its new owner, or else replace it.
             await self._readdressing.reconcile()
-            for ident, address in self._holder.taken_addresses():  # other hosts use these now
+            # Outside that range: replace the addresses that other hosts use now.
+            for ident, address in self._holder.taken_addresses():
                 await self._readdressing.replace(ident, address)
 
     async def stopping(self) -> None:
@@ -63,10 +66,12 @@ class Ephemeral(Feature):
         holder, members = self._holder, self._node.members
         if holder is None or members is None:
             return
-        description = members.description.current()
-        if description.gone or SHUTTING_DOWN in description.values:
+        description = members.description.current()  # what this host gossips about itself
+        is_leaving_already = description.gone
+        # The drain that precedes a shutdown of the machine publishes the value ``SHUTTING_DOWN``.
+        if is_leaving_already or SHUTTING_DOWN in description.values:
             members.commands.leave()
-            self._core.runner.pump()
+            self._core.runner.pump()  # sends the gossip
             await wait_until(lambda: holder.has_left, LEAVE_TIMEOUT, _PAUSE)
             if not holder.has_left:
                 log.warning("no permanent host responds, so this host is removed only after twice its lease")

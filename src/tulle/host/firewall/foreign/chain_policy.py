@@ -18,6 +18,9 @@ For example, with tulle's rules in capitals:
 
 A ``Place`` is a chain and a position among its rules, not counting tulle's. The *scope* of a default deny is
 the conditions under which it drops, such as one interface.
+
+Rules are tested with a sample ``Packet``, whose missing fields may have any value. So ``matches`` has three
+results: True, False and None for "perhaps". Only ``is False`` rules a match out.
 """
 
 import itertools
@@ -68,6 +71,7 @@ class ChainPlan(NamedTuple):
 
     @property
     def differs(self) -> bool:
+        """Whether the chain must be written. A rule's ``meaning`` is its conditions, verdict and comment."""
         # Rules in a form that `iptables-save` would misread are rewritten, even if they mean the same.
         if self.table.is_unsafe_to_save(self.chain):
             return True
@@ -124,28 +128,32 @@ def plans(table: ForeignTable, accepted: AcceptedTraffic | None) -> list[ChainPl
 def _accepts(
     table: ForeignTable, base: BaseChain, accepted: AcceptedTraffic
 ) -> Iterator[tuple[Place, ForeignRule]]:
-    """tulle's rules for one base chain, each with its place. There are five kinds, in this order:
-
-    - Traffic on tulle's own interfaces: first in the chain.
-    - Exemptions for containers' addresses, to which the host has no plain route: before reverse-path checks.
-    - Rules that replace a tulle mark which would mislead a reverse-path check: before such a check.
-    - Traffic of Docker's ``ports``: after DOCKER-USER, before Docker's own chains.
-    - Traffic from and to other machines: before each default deny, limited to its scope.
-    """
+    """tulle's rules for one base chain, each with its place. Rules for the same place keep this order."""
+    # 1. Traffic on tulle's own interfaces: first in the chain.
     first = Place(base.name, first_position(table, base.name))
     if needs_accepts(table, base):
         yield from ((first, rule) for rule in accepted.internal(base.hook, table.family))
+
+    # 2. Exemptions for containers' addresses, to which the host has no plain route: before reverse-path
+    # checks, which drop a packet unless there is a route back to its source.
     checks = reverse_path.checks(table, base)
     for source in accepted.sources:
         for place, rules in reverse_path.exemptions(table, checks, source):
             yield from ((place, rule) for rule in rules)
+
+    # 3. Rules that change tulle's packet marks: before the checks that look the route up with the mark. With
+    # these marks, the route back to another machine would be the bridge, and the check would fail.
     for place in reverse_path.using_marks(table, checks):
         yield from ((place, rule) for rule in accepted.restored_marks())
+
+    # 4. Traffic of Docker's ``ports``: after DOCKER-USER, before Docker's own chains.
     has_docker_user = first.position > 0  # ``first_position`` is after the jump to DOCKER-USER
     if has_docker_user and (base.hook, table.family) == ("forward", "ip"):
         targets = list(enumerate(rule.target for rule in table.rules(base.name)))[first.position :]
         position = next((index for index, target in targets if target in _DOCKER_PORT_CHAINS), first.position)
         yield from ((Place(base.name, position), rule) for rule in accepted.after_docker_user())
+
+    # 5. Traffic from and to other machines: before each default deny, limited to its scope.
     for deny in default_deny.find(table, base):
         # Move the place back, so that the firewall does not log accepted packets as blocked.
         place = _before_appended(table, deny.place, base.hook, accepted.bridge)
@@ -189,9 +197,9 @@ def _before_appended(table: ForeignTable, deny: Place, hook: str, bridge: str) -
     returns [1], and ``_before_logging`` then moves on to [2]. The place stays at ``deny`` if there are no ufw
     chains, or if an appended rule may drop tulle's packets.
     """
-    packets: list[Packet] = (
-        [{Field.INCOMING: bridge}, {Field.OUTGOING: bridge}] if hook == "forward" else [{}]
-    )
+    any_packet: Packet = {}
+    from_or_to_bridge: list[Packet] = [{Field.INCOMING: bridge}, {Field.OUTGOING: bridge}]
+    packets = from_or_to_bridge if hook == "forward" else [any_packet]
     earlier = list(enumerate(table.rules(deny.chain)[: deny.position]))
     for position, rule in reversed(earlier):
         if rule.target.startswith(_UFW_DEFAULT_CHAINS):
@@ -244,7 +252,7 @@ def _single_valued_scopes(scope: Sequence[Condition]) -> Iterator[tuple[Conditio
     choices: list[list[Condition]] = []  # each resulting rule takes one condition from each of these lists
     for condition in dict.fromkeys(scope):
         singles = [condition._replace(values=(value,)) for value in condition.values]
-        if condition.field is Field.PROTOCOL:
+        if condition.field is Field.PROTOCOL:  # one rule for TCP and one for UDP, if the condition matches
             names = (name for name in PROTOCOLS if condition.matches({Field.PROTOCOL: name}))
             choices.append([Condition(Field.PROTOCOL, (name,)) for name in names])
         elif condition.negated:

@@ -66,8 +66,12 @@ def read_settings() -> Settings:
         zones = {}
         for name in (default, *client.call("zone.getActiveZones").keys() - {default}):
             found = client.settings("zone.getZoneSettings2", name)
-            lists = (tuple(found.get(key, ())) for key in ("interfaces", "sources", "rules_str"))
-            zones[name] = Zone(found.get("target", "default"), *lists)
+            zones[name] = Zone(
+                target=found.get("target", "default"),
+                interfaces=tuple(found.get("interfaces", ())),
+                sources=tuple(found.get("sources", ())),
+                rules=tuple(found.get("rules_str", ())),
+            )
         policies = client.call("policy.getActivePolicies")
         egress = {name: ends.get("egress_zones", ()) for name, ends in policies.items()}
         rules = [
@@ -76,14 +80,21 @@ def read_settings() -> Settings:
             if "HOST" in egress[name]  # policies for traffic to the host itself
             for rule in client.settings("policy.getPolicySettings", name).get("rich_rules", ())
         ]
+    # The bridges of containers and virtual machines, including those that a zone lists but that do not exist.
     local = local_bridges() | absent_bridges(name for zone in zones.values() for name in zone.interfaces)
-    return Settings(default, zones, tuple(rules), local, frozenset().union(*egress.values()))
+    return Settings(
+        default,
+        zones,
+        policy_rules=tuple(rules),
+        local=local,
+        egress_zones=frozenset().union(*egress.values()),
+    )
 
 
 def apply(changes: Iterable[Change]) -> None:
     with _connect() as client:
         for method, zone, value in changes:
-            no_timeout = [0] if method == "addRichRule" else []
+            no_timeout = [0] if method == "addRichRule" else []  # only this method takes a timeout
             client.call(f"zone.{method}", zone, value, *no_timeout)
             log.info("firewalld, zone %s: %s %s", zone, method, value)
 
@@ -114,7 +125,7 @@ def _remove_runtime(interfaces: set[str]) -> None:
 
 def _remove_permanent(interfaces: set[str]) -> None:
     with _connect() as client:
-        config = f"{_ROOT}/config"
+        config = f"{_ROOT}/config"  # this object has the permanent settings, and returns zones as D-Bus paths
         for zone in client.call("config.listZones", path=config):
             for rule in client.call("config.zone.getRichRules", path=zone):
                 if rule.startswith(OWN_RULE):

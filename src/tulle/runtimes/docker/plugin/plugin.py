@@ -8,11 +8,15 @@ which one is due:
 - ``_read_containers``: stopped containers keep their networks and chosen addresses, and removed ones do not.
 - ``_remove_leftovers``: each endpoint and address belongs to a container. This works without the engine.
 
+``Rechecks.request`` runs a check in the background, and retries it after errors. A check returns the seconds
+until its next run, or None if it is done.
+
 A host advertises the networks that it needs, so that other hosts keep them. An address is *idle* if a user
 chose it (``--ip``), and Docker has released it. It stays allocated while a stopped container has it.
 
 The plugin's socket belongs to the responder, the process that serves it while no daemon runs. The daemon
-borrows the socket from it: the ``Lease``.
+borrows the socket from it: the ``Lease``. If the socket is missing, a ``fail_fast_file`` makes Docker fail
+immediately instead of waiting for it.
 """
 
 import asyncio
@@ -79,7 +83,15 @@ LIST_PAUSE = 0.005
 
 class Plugin:
     """Builds the drivers and their helpers, and runs the checks. ``runtime.Docker`` starts it, and passes on
-    Docker's events."""
+    Docker's events.
+
+    Four objects describe networks:
+
+        _containers.networks   the cluster's isolated networks, from gossip
+        _reconciler.listed     the engine's networks, as it has last listed them
+        _networks              the driver's stored record of each Docker network
+        _isolated              keeps the engine's copies in agreement with the cluster; None without IPAM
+    """
 
     def __init__(
         self,
@@ -96,8 +108,12 @@ class Plugin:
         start_check: StartCheck,
         former: FormerAddresses,
     ) -> None:
-        """``is_leaving``: whether a reset removes everything from this host. ``refresh`` makes the inventory
-        read a container again. ``is_connected``: whether the engine's event stream is open."""
+        """``store`` saves to the state file, and ``records`` were loaded from it. ``wire``: the settings of
+        containers' interfaces.
+
+        ``is_leaving``: whether a reset removes everything from this host. ``refresh`` makes the inventory
+        read a container again. ``is_connected``: whether the engine's event stream is open.
+        """
         self._engine = engine
         self._is_leaving = is_leaving
         self._start_check = start_check
@@ -109,13 +125,13 @@ class Plugin:
         isolated = containers.networks
         self.former_addresses = former
         isolated.listeners.append(former.networks_changed)
-        former.networks_changed()  # since the daemon's start
+        former.networks_changed()  # catch up with the changes since the daemon's start
         containers.veths.events.changed.subscribe(Subscriber.DOCKER_FORMER_ADDRESSES, former.endpoint_changed)
         self._requester = Requester(engine, containers.inventory, containers.endpoints, is_connected)
         on_idle = partial(self._rechecks.request, self._read_containers)
         self._ipam = Ipam(containers, options.ipalloc_range, on_idle, former, self._requester)
         self.repair = ContainerRepair(engine, name, containers.endpoints, store, records)
-        self._isolated = None  # without IPAM, there are no isolated networks
+        self._isolated = None
         if containers.addresses.default_subnet is not None:
             needs = LocalNeeds(isolated, Runtime.DOCKER, records, keep)
             self._isolated = IsolatedNetworkSync(
@@ -156,7 +172,7 @@ class Plugin:
         self._leftovers = Leftovers(self._driver, engine.is_busy)
         self._lease: Lease | None = None
         self.problem = ""
-        """Why Docker cannot reach the driver at the moment."""
+        """Why Docker cannot reach the driver at the moment; "" if no error is known."""
         self._has_reconciled = asyncio.Event()
         self._changes, self._changes_seen = 0, 0
         """The number of ``_request_reconcile`` calls, now and at the last check of the containers. While they
@@ -194,6 +210,8 @@ class Plugin:
         # While Docker cannot reach the driver, its networks are left alone.
         has_networks = bool(self.problem) or await self._remove_unused_networks()
         await self._server.close()
+        # With live-restore, a restarted engine recognizes interfaces by their addresses, so stop hiding the
+        # addresses on docker_gwbridge: this daemon would miss that restart.
         await self._driver.finisher.ports.reveal_addresses(self._has_live_restore)
         await self._driver.stop()
         if self._lease is not None:
@@ -209,10 +227,11 @@ class Plugin:
             self._request_reconcile()
             if event.actor.attributes.get("name") == GWBRIDGE:
                 self._rechecks.request(self._gwbridge.reconcile)
-        elif event.action == "disconnect":
+        elif event.action == "disconnect":  # check the redirect of that container's ``ports``
             self._driver.finisher.ports.follow(event.actor.attributes.get("container", ""))
         elif event.action == "destroy" and self._isolated is not None and self._isolated.pinned:
-            # The container may have been the last that referred to an outdated copy by its ID.
+            # A pinned copy is outdated, but cannot be replaced while containers refer to it by its ID. This
+            # container may have been the last of them.
             self._request_reconcile()
         if self._may_change_needs(event) or (event.action == "destroy" and self._ipam.idle):
             self._rechecks.request(self._read_containers)
@@ -224,8 +243,8 @@ class Plugin:
         if event.kind == "network":
             record = self._networks.find(event.actor.id)
             return record is not None and record.scope is Scope.ISOLATED and not is_used(record.network_id)
-        live = self._containers.networks.channel.live
-        return event.action in ("create", "destroy") and not all(map(is_used, live))
+        network_ids = self._containers.networks.channel.live  # of all isolated networks in the cluster
+        return event.action in ("create", "destroy") and not all(map(is_used, network_ids))
 
     def on_resync(self, containers: Sequence[Summary]) -> None:
         """The event stream has connected. Check everything, because events may have been missed."""
@@ -262,7 +281,10 @@ class Plugin:
 
     async def container_ids(self) -> Mapping[str, str]:
         """The ids of Docker's containers on our networks, by host-side veth; if unknown, the IPAM holder ids
-        of their addresses.
+        of their addresses, or else the veth's name.
+
+        An endpoint is left out if its network namespace (``reference``) is known, but the kernel shows that
+        its interface is not in a container.
         """
         holders = self._ipam.held()
         in_containers = await self._containers.veths.in_containers()
@@ -300,8 +322,8 @@ class Plugin:
                 await self._server.listen(lease.listener)
                 self._request_reconcile()
                 self._rechecks.request(self._remove_leftovers)
-        lease.lock()
-        lease.watch(lambda: self._rechecks.request(self._keep_lease, lease))
+        lease.lock()  # keeps later responders from accepting connections
+        lease.watch(on_exit=lambda: self._rechecks.request(self._keep_lease, lease))
         return CHECK_INTERVAL
 
     def _networks_changed(self) -> None:
@@ -320,9 +342,11 @@ class Plugin:
         changes, unknown = self._changes, self._networks.unknown()
         await self._listen()
         pause = await self._reconciler.reconcile(self._containers.addresses.default_subnet)
+        # Networks can also use the driver under its second name, --plugin-name, which needs its own file.
         for second_name in {network.driver for network in self._reconciler.listed} - {DRIVER}:
             fail_fast_file.write(second_name)
-        await self._driver.route()  # slow, and users may wait for a network
+        # Becoming the default gateway is slow, and users may wait for a network, so networks go first.
+        await self._driver.route()
         await self._driver.apply_recovered_records()
         self._has_reconciled.set()
         has_changed = changes != self._changes_seen or unknown != self._networks.unknown()
@@ -335,12 +359,14 @@ class Plugin:
     async def _read_containers(self) -> None:
         """Advertise the needed networks, and free the chosen addresses of containers that no longer exist."""
         idle = set(self._ipam.idle)  # a copy: the list of containers says nothing about later releases
+        # Freeing idle addresses takes the list of all containers. Finding the needed networks takes only a
+        # part of it, and only if the cluster has isolated networks.
         if self._isolated and self._isolated.networks.channel.live and self._has_reconciled.is_set():
             containers = await self._isolated.lifecycle.read_needs(list_all=bool(idle))
         else:
             containers = await self._engine.containers() if idle else []
         attachments = (each for summary in containers for each in summary.networks.values())
-        fixed = {attachment.fixed_address for attachment in attachments}
+        fixed = {attachment.fixed_address for attachment in attachments}  # from --ip
         idle = {address for address in idle if str(address) not in fixed}
         # An address only seems idle if its container was starting when the daemon started.
         if any(map(self._containers.endpoints.with_address, idle)):
@@ -400,10 +426,10 @@ class Plugin:
         return [*sorted(found), *unapplied_options.of_containers(inventory)]
 
     async def how_to_join(self, container: str, network: str) -> str:
-        """The next command that connects a container to a network; "" for the shared network. Raises
-        UserError.
+        """The next command that a user must run to connect a container to a network. Raises UserError.
 
-        Docker connects no container to two networks with overlapping subnets.
+        An empty ``network`` is the shared network. Docker cannot connect a container to two networks with
+        overlapping subnets, so the command may first disconnect it from another network.
         """
         renamed = self._isolated.renamed() if self._isolated is not None else {}
         wanted = renamed.get(network, network) or self._options.plugin_name

@@ -79,17 +79,20 @@ class ListedNetwork(msgspec.Struct, frozen=True, rename="pascal"):
     def as_network(self, driver: str, largest_mtu: int, multicast: bool, ipv6: bool = True) -> NetworkRecord:
         """Rebuild the driver's record of this network, by imitating Docker's ``CreateNetwork`` call.
         Raises UserError.
+
+        ``driver`` is the --plugin-name. The other arguments are this host's settings: ``multicast`` applies
+        unless the network has that option, and with ``ipv6`` the record always has IPv6.
         """
         # tulle's copies of a network show the host's address as their gateway, but no user chose it.
         host_address = (self.labels or {}).get(HOST_ADDRESS)
         has_own_ipam = self.ipam.driver in driver_names(driver)
         data = [
             IpamData(
-                address_space=SPACE if has_own_ipam else "",
+                address_space=SPACE if has_own_ipam else "",  # this marks the pools of tulle's IPAM driver
                 pool=config.subnet,
-                gateway="" if config.gateway == host_address else _with_length(config.gateway, config.subnet),
+                gateway="" if config.gateway == host_address else _as_cidr(config.gateway, config.subnet),
                 aux_addresses={
-                    name: _with_length(address, config.subnet)
+                    name: _as_cidr(address, config.subnet)
                     for name, address in (config.auxiliary or {}).items()
                 },
             )
@@ -121,10 +124,10 @@ def id_references(containers: Sequence[Summary], network_names: Set[str]) -> set
 
     ``network_mode`` is the first ``--network``. Further networks are listed by ID only until the first start.
     """
-    references = {
+    names_and_ids = {
         each for summary in containers for each in (summary.host_config.network_mode, *summary.networks)
     }
-    return references - {"", *network_names}
+    return names_and_ids - {"", *network_names}
 
 
 async def create_network(engine: DockerClient, settings: Mapping[str, object]) -> None:
@@ -145,5 +148,6 @@ async def inspect_network(engine: DockerClient, ident: str, timeout: float = TIM
     return await unless_missing(engine.get(f"/networks/{ident}", ListedNetwork, timeout=timeout))
 
 
-def _with_length(address: str, subnet: str) -> str:
+def _as_cidr(address: str, subnet: str) -> str:
+    """The address with the prefix length of the subnet, such as 10.9.0.1/24; "" without an address."""
     return f"{address.partition('/')[0]}/{subnet.partition('/')[2]}" if address else ""
