@@ -124,6 +124,11 @@ class _LinkPeer(msgspec.Struct):
     attempt: int = 0
     roaming: _Roaming | None = None
 
+    @property
+    def key(self) -> bytes | None:
+        """Its public key, if it has one."""
+        return self.identity if isinstance(self.identity, bytes) else None
+
 
 class WireguardTransport(VxlanTransport):
     """VXLAN inside WireGuard. It also tells the kernel which WireGuard peers it needs (``changed_peers``).
@@ -147,6 +152,7 @@ class WireguardTransport(VxlanTransport):
         schedule: ProbeSchedule | None = None,
     ) -> None:
         # VXLAN uses the next port, but only inside WireGuard: messages about firewalls name the mesh port.
+        # This host's short id is set later.
         super().__init__(self_id=None, mtu=mtu, port=mesh_port + 1, watch_uid=uid, schedule=schedule)
         self._reported_port = mesh_port
         self._own_address = inside_address(own_key)
@@ -154,14 +160,16 @@ class WireguardTransport(VxlanTransport):
         self._known: dict[LinkId, _LinkPeer] = {}
         self._renewals = DueTimes[LinkId]()  # see ``RENEWAL``
         self._last_outside: dict[str, str] = {}
-        """The last address of each host outside WireGuard, by its address inside."""
+        """The last address of each host outside WireGuard, by its address inside. It outlasts the link, so
+        that the node can ask the mesh whether that host may reconnect."""
         self._no_device = ""  # why this host has no WireGuard device at the moment; "" if it has one
         self._last_peers: frozenset[WireguardPeer] | None = None
         self._changed = True  # ``changed_peers`` may have another result than ``_last_peers``
 
     def link_up(self, neighbour: Neighbour, now: Instant) -> None:
         """A link is up: start probing, if the peer's key is known."""
-        identity, endpoint = self._identify(neighbour.peer), _first_endpoint(neighbour, self._reported_port)
+        identity = self._identify(neighbour.peer)
+        endpoint = _first_endpoint(neighbour, own_mesh_port=self._reported_port)
         # If this link replaces another, keep ``attempt``: a change would end the peer's WireGuard session.
         attempt = next((peer.attempt for peer in self._last_peers or () if peer.key == identity), 0)
         self._known[neighbour.link] = _LinkPeer(neighbour, identity, endpoint, attempt)
@@ -206,12 +214,13 @@ class WireguardTransport(VxlanTransport):
         endpoints the sleeve should probe."""
         doubtful = set()
         for known in self._known.values():
-            actual = in_kernel.get(known.identity) if isinstance(known.identity, bytes) else None
+            actual = in_kernel.get(known.key) if known.key is not None else None
             is_paused = known.roaming is not None and now.mono < known.roaming.next_correction
             agree_after_pause = not is_paused and actual == known.endpoint
             if actual is None or agree_after_pause:  # step 4
                 known.roaming = None
                 continue
+            # During a pause, keep the record even if the endpoints agree, because it has the pause's length.
             known.roaming = known.roaming or _Roaming(actual, next_correction=now.mono)
             known.roaming.endpoint = actual
             if not is_paused:  # step 2
@@ -222,10 +231,10 @@ class WireguardTransport(VxlanTransport):
         """Step 3: what the kernel must change, now that this endpoint is known to work."""
         commands = []
         for known in self._known.values():
-            key, roaming = known.identity, known.roaming
+            key, roaming = known.key, known.roaming
             if roaming is None or roaming.endpoint == known.endpoint:
                 continue
-            if known.endpoint == confirmed.endpoint and isinstance(key, bytes):
+            if known.endpoint == confirmed.endpoint and key is not None:
                 roaming.next_correction = now.mono + roaming.pause
                 roaming.pause = min(2 * roaming.pause, MAX_CORRECTION_PAUSE)
                 commands.append(
@@ -262,9 +271,9 @@ class WireguardTransport(VxlanTransport):
     def hop(self, link: LinkId) -> Hop | None:
         """The next hop to a link's peer for the forwarding tables; None if WireGuard must not be used."""
         known = self._known.get(link)
-        if known is None or isinstance(known.identity, str) or self._permanent_reason(known.neighbour):
+        if known is None or known.key is None or self._permanent_reason(known.neighbour):
             return None
-        return Hop(inside_address(known.identity), self._own_address)
+        return Hop(inside_address(known.key), self._own_address)
 
     def address_of(self, peer: PeerName) -> str:
         """The address of any peer inside WireGuard; "" if it has none."""
@@ -302,8 +311,8 @@ class WireguardTransport(VxlanTransport):
         self._changed = False
         by_key: dict[bytes, WireguardPeer] = {}
         for link, known in self._known.items():
-            hop, key = self.hop(link), known.identity
-            if hop is not None and isinstance(key, bytes):
+            hop, key = self.hop(link), known.key
+            if hop is not None and key is not None:
                 by_key[key] = WireguardPeer(key, hop.remote_ip, known.endpoint, known.attempt)
         peers = frozenset(by_key.values())
         if peers == self._last_peers and not again:
@@ -321,26 +330,29 @@ class WireguardTransport(VxlanTransport):
 
     def _inside(self, neighbour: Neighbour) -> Neighbour:
         """The neighbour with its address inside WireGuard, where no NAT changes addresses."""
-        identity = self._known[neighbour.link].identity
-        address = inside_address(identity) if isinstance(identity, bytes) else ""
+        key = self._known[neighbour.link].key
+        address = inside_address(key) if key is not None else ""
         if address and neighbour.remote_ip:
             self._last_outside[address] = neighbour.remote_ip
         return replace(neighbour, remote_ip=address, local_ip=self._own_address, translated=False)
 
     def _unusable_reason(self, neighbour: Neighbour) -> str:
+        """Why WireGuard cannot be used with a neighbour now, for any reason; "" if it can."""
         identity = self._known[neighbour.link].identity
         reason = super()._unusable_reason(neighbour) or self._no_device
         return reason or (identity if isinstance(identity, str) else "")
 
     def _permanent_reason(self, neighbour: Neighbour) -> str:
         """Why WireGuard can never be used with a neighbour; "" if it may be."""
-        if not neighbour.secret:
+        if not neighbour.secret:  # a flag, not a key
             return "frames to this peer need no encryption"
-        return self._other_port(neighbour)
+        return self._other_port(neighbour)  # "" unless its mesh port differs from ours
 
 
-def _first_endpoint(neighbour: Neighbour, port: int) -> UdpAddress | None:
+def _first_endpoint(neighbour: Neighbour, own_mesh_port: int) -> UdpAddress | None:
     """The endpoint of a peer until the sleeve has found a better one; None behind NAT (``translated``)."""
-    if neighbour.outbound:
+    if neighbour.outbound:  # we have dialled, so the connection's remote port is the peer's mesh port
         return UdpAddress(neighbour.remote_ip, neighbour.remote_port)
-    return None if neighbour.translated else UdpAddress(neighbour.remote_ip, neighbour.mesh_port or port)
+    if neighbour.translated:
+        return None
+    return UdpAddress(neighbour.remote_ip, neighbour.mesh_port or own_mesh_port)

@@ -131,8 +131,10 @@ class NetworkChannel:
         self._numbers: dict[NetworkNumber, str] = {}  # the ids of the existing networks, by number
         self._unsaved: dict[str, Entry | None] = {}  # see ``collect``
         self._clock = _Clock(version=0, network_id="")
-        self.hosts = HostAdvertisements(me)
-        self.needs = NetworkNeeds(me, self.hosts, needs)  # which hosts prevent a network's removal
+        self.hosts = HostAdvertisements(me)  # what each host uses now
+        self.needs = NetworkNeeds(me, self.hosts, needs)
+        """Which hosts have containers on each network, and so may prevent its removal. Unlike ``hosts``, this
+        also remembers the hosts that are absent."""
         # Derived from ``_entries``. Reading ``live`` rebuilds it and the next four fields after a change.
         self._live: dict[str, Network] | None = None
         self._subnets: frozenset[IPv4Network] = frozenset()
@@ -214,7 +216,7 @@ class NetworkChannel:
         5. which hosts use each network, but only while there are rivals or duplicate names.
         """
         changes, has_conflicts = self.hosts.changes, bool(self._overlapping) or self._has_duplicate_names
-        users = changes[Topic.NETWORK_USE] + self.needs.changes if has_conflicts else 0
+        users = (changes[Topic.NETWORK_USE] + self.needs.changes) if has_conflicts else 0
         addresses = changes[Topic.ENGINE_ADDRESSES]
         return self._changes, changes[Topic.ROUTES], addresses, changes[Topic.LEGACY_NAMES], users
 
@@ -227,6 +229,7 @@ class NetworkChannel:
             self._live = {ident: parse_body(self._entries[ident].body) for ident in sorted(self._entries)}
             self._by_subnet = {}
             best_first = sorted(self._live.values(), key=lambda network: -network.generation)
+            # Equal generations stay ordered by id. In reverse order, the owner of a name is written last.
             self._by_name = {network.name: network for network in reversed(best_first)}
             for network in self._live.values():
                 self._by_subnet.setdefault(network.range, []).append(network)
@@ -247,7 +250,7 @@ class NetworkChannel:
 
     @property
     def known(self) -> int:
-        """The number of stored networks, including removed networks, and of notes of hosts."""
+        """The number of stored networks, including removed networks, and of hosts' advertisements."""
         return len(self._entries) + len(self._removed) + self.hosts.count
 
     def versions(self) -> dict[str, int]:
@@ -280,7 +283,7 @@ class NetworkChannel:
     def find(self, name: str) -> Network | None:
         """The network with this name or id. If several have the name, all hosts return the same network: the
         latest generation, with the lowest id."""
-        return self.live.get(name) or self._by_name.get(name)
+        return self.live.get(name) or self._by_name.get(name)  # reading ``live`` updates ``_by_name``
 
     def live_or_pruned(self, ident: str) -> Network | None:
         """The network with this id, if it exists or was removed only as unused."""
@@ -350,7 +353,8 @@ class NetworkChannel:
     def free_subnet(self, wanted: Network, pools: Sequence[SubnetPool] = ()) -> IPv4Network:
         """A subnet for a new network. Raises UserError if there is none."""
         shared = {self.shared_range} if self.shared_range is not None else set()
-        return choose_subnet(wanted, self.taken() | self.needs.last_routes() | shared, pools)
+        avoided = self.taken() | self.needs.last_routes() | shared  # ``last_routes`` covers absent hosts
+        return choose_subnet(wanted, avoided, pools)
 
     # -- calls of the node ---------------------------------------------------------------------------------
 
@@ -405,7 +409,8 @@ class NetworkChannel:
     def _announced(self) -> frozenset[str]:
         """The keys of the complete state: existing networks, the latest tombstones, and the entry with the
         highest version, which sets the receiver's clock."""
-        return frozenset(filter(None, (*self._entries, *self._removed.latest(), self._clock.network_id)))
+        ids = *self._entries, *self._removed.latest(), self._clock.network_id
+        return frozenset(ids) - {""}  # the clock has the id "" until a network is known
 
     def _publish(self, ident: str, body: bytes, removed: int, pruned: bool = False, above: int = 0) -> None:
         """Store and broadcast the next version of a network; it is also higher than ``above``."""
@@ -430,7 +435,7 @@ class NetworkChannel:
             number = number_of(ident, former.renumbered)
             if self._numbers.get(number) == ident:
                 del self._numbers[number]
-        self._live = self._rivals = None
+        self._live = self._rivals = None  # they are rebuilt on demand
         self._changes += 1
         if not entry.removed:
             self._take_number(ident)
@@ -450,7 +455,9 @@ class NetworkChannel:
         return True
 
     def _take_number(self, ident: str) -> None:
-        """Register the number of a network. If another network has it, the lower id keeps it."""
+        """Register the number of a network. If another network has it, the lower id keeps it, and the higher
+        id moves to its next free number, which ``_put`` registers in turn.
+        """
         number = number_of(ident, self._entries[ident].renumbered)
         winner, loser = sorted([ident, self._numbers.get(number, ident)])
         self._numbers[number] = winner

@@ -9,6 +9,9 @@ A computation (``_compute``) is scheduled in two ways:
 - A change on this host sets ``is_dirty``, and takes effect soon.
 - A change elsewhere in the mesh calls ``topology_changed``, and waits longer.
 
+Both lower ``_due``, the time of the next computation; for ``is_dirty``, ``update`` does that. On an
+overloaded host, ``_compute_at`` may add a delay to ``_due``.
+
 After each computation, ``failure_watch`` chooses the hosts that get echoes.
 """
 
@@ -75,7 +78,7 @@ class Routing:
         self._installed_tables: Tables | None = None
         self._computed_at = self._due = -math.inf
         self.is_dirty = True  # a change on this host requires new tables
-        direct_paths.adopt(forwarding.tables)
+        direct_paths.adopt(forwarding.tables)  # the WireGuard tunnels that a previous daemon has left
 
     def topology_changed(self, now: Instant) -> None:
         """Schedule a computation after a change elsewhere in the mesh.
@@ -83,7 +86,8 @@ class Routing:
         Failover waits for the tables, so a lost route to a host is as urgent as a change of our own links.
         """
         peers = len(self._mesh.peers())
-        has_lost_route = not self.watch.routed <= self._mesh.routes.unicast.keys()
+        routed_before = self.watch.routed  # the hosts that had a route at the last computation
+        has_lost_route = not routed_before <= self._mesh.routes.unicast.keys()
         self.is_dirty |= has_lost_route
         interval = min(MIN_TABLES_INTERVAL + TABLES_INTERVAL_PER_PEER * peers, MAX_TABLES_INTERVAL)
         # In a large mesh, one event arrives as several changes, so even the first change waits.
@@ -113,7 +117,7 @@ class Routing:
     def tick(self, now: Instant) -> None:
         """Forget what has expired."""
         self.multicast.channel.tick(now)
-        self.watch.allow_for_stall(now)
+        self.watch.allow_for_stall(now)  # extends the watched hosts' deadlines if this daemon was suspended
         self.is_dirty |= self._forwarding.expire(now)
         self.is_dirty |= bool(self.former_neighbours.expire(now.mono))
         self.is_dirty |= self.watch.tick(now)
@@ -149,12 +153,17 @@ class Routing:
 
     def _compute(self, now: Instant) -> None:
         self.is_dirty, self._computed_at, self._due = False, now.mono, math.inf
-        recent = dict(self.former_neighbours.values)
         view = view_of(
-            self._mesh, self._transports, recent, self._direct_paths.hops(), self.watch.former_members
+            self._mesh,
+            self._transports,
+            recent=dict(self.former_neighbours.values),
+            direct_paths=self._direct_paths.hops(),  # only those that work
+            former_members=self.watch.former_members,
         )
-        if direct := self._direct_paths.direct():  # a path that does not work yet needs a hop for its probes
-            view = replace(view, direct={**direct, **view.direct})
+        # ``view.direct`` has the kernel's tunnel to each neighbour. Add all direct paths over WireGuard,
+        # because even a path that does not work yet needs a hop for its probes. Links take precedence.
+        if wireguard_hops := self._direct_paths.direct():
+            view = replace(view, direct={**wireguard_hops, **view.direct})
         tables = self._forwarding.update(view, now)
         # After a revocation, a host with neither a daemon nor a key may be the revoked host, and is dropped.
         has_dropped_hosts = self.outages.forget_keyless()
@@ -162,7 +171,8 @@ class Routing:
             tables = self._forwarding.update(view, now)
         self.watch.tables_computed(now)
         without_daemon = {host.name for host in self._forwarding.without_daemon() if host.name is not None}
-        self._direct_paths.keep(without_daemon | self._mesh.routes.unicast_all.keys(), now)
+        may_be_alive = without_daemon | self._mesh.routes.unicast_all.keys()
+        self._direct_paths.keep(may_be_alive, now)  # drops the paths that are no longer needed
         if tables is not self._installed_tables:
             self._installed_tables = tables
             self._events.append(UseTables(tables, self._moves.update(view.short_ids, tables)))

@@ -50,7 +50,7 @@ class _Merger:
     def __init__(self) -> None:
         self.merged: list[ClusterProblem] = []
         self._index_of: dict[Hashable, int] = {}
-        """For each subject and each ``_kind``, the index of the first problem in ``merged`` that has it."""
+        """For each subject, the index of the first problem in ``merged`` that has it."""
 
     def add(self, host: str, problems: Sequence[ProblemReport]) -> None:
         """Add all problems of one host. They are compared only with earlier hosts' problems."""
@@ -59,14 +59,16 @@ class _Merger:
         for problem, index in zip(problems, indexes, strict=True):
             if index < first_new:  # a repetition
                 continue
-            for subject in (*_subjects(host, problem), _kind(problem)):
+            for subject in _subjects(host, problem):
                 self._index_of.setdefault(subject, index)
             # ``cause`` is the index of the problem from which this one follows. Translate it for ``merged``.
             if problem.cause is not None and _has_valid_cause(problem, problems):
                 self.merged[index] = structs.replace(self.merged[index], cause=indexes[problem.cause])
 
     def _place(self, host: str, problem: ProblemReport) -> int:
-        """Append the problem, or add the host to the problems that it repeats. Returns the merged index."""
+        """Append the problem, or add the host to the problems that it repeats. Returns the problem's index in
+        ``merged``; for a repetition, the index of the first problem that it repeats.
+        """
         if not (repeated := self._repeated(host, problem)):
             self.merged.append(_listed(problem, [host]))
             return len(self.merged) - 1
@@ -110,7 +112,7 @@ def _kind(problem: ProblemReport) -> str:
 def _subjects(host: str, problem: ProblemReport) -> list[Hashable]:
     """What the problem that ``host`` reports is about, as keys that are equal on all hosts that see it."""
     kind = _kind(problem)
-    if problem.topic:
+    if problem.topic:  # the problem states its own subject, such as a network's name
         return [(kind, problem.topic)]
     if problem.hosts:
         if problem.code in _ABOUT_HOSTS:

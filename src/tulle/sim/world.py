@@ -2,6 +2,9 @@
 
 ``operations`` change it, and ``checks`` read it. Each host and the underlay have their own random generator,
 derived from the seed.
+
+One invariant is that no address has two holders. A host's addresses are *excused* from it after something
+that tulle cannot make safe: a forced removal, or the loss of records from the host's disk.
 """
 
 from collections import Counter
@@ -40,7 +43,8 @@ class World:
         self.changes = 0
         """How often paths have changed, connections were reset, or daemons have started or stopped."""
         self.silently_restarted_at: dict[int, float] = {}
-        """By host: when its router last restarted with the same address and ports."""
+        """By host: when its router last restarted with the same address and ports, which UDP flows do not
+        notice. The stress tests extend their deadlines after that."""
         self.resets: Counter[tuple[int, int]] = Counter()
         """How often the connections between two hosts were reset, by their ascending numbers."""
         for number, site in enumerate(settings.sites, 1):
@@ -60,13 +64,16 @@ class World:
         settings = self.settings
         if settings.links:  # a sparse cluster: the previous host, and random earlier hosts
             earlier = range(1, number)
+            # For host 1, the previous host is 0, which does not exist.
             chosen = {number - 1, *hosts_rng.sample(earlier, min(len(earlier), settings.links - 1))}
             return [settings.target(other) for other in sorted(chosen - {0})]
-        known = settings.hosts if settings.targets is None else settings.targets
-        return [settings.target(other) for other in range(1, known + 1) if other != number]
+        last_dialled = settings.hosts if settings.targets is None else settings.targets
+        return [settings.target(other) for other in range(1, last_dialled + 1) if other != number]
 
     def start(self, number: int, disk: str = "kept") -> None:
-        """Start a daemon; see ``operations.Start``."""
+        """Start a daemon. ``disk`` is "kept", "lost" (empty, with a new peer ID), "wiped" (empty, with the
+        same peer ID) or "old" (restored from a backup).
+        """
         machine = self.machines[number]
         if machine.daemon is not None:
             return
@@ -74,7 +81,7 @@ class World:
             machine.lose_disk(keep_name=disk == "wiped")
         elif disk == "old":
             machine.roll_back()
-        if disk in ("wiped", "old"):  # the same peer ID without its state, so it may break promises
+        if disk in ("wiped", "old"):  # the same peer ID without its state
             self.invariants.excuse_host(number)
         machine.start(partial(self._reaches_from, machine))
         self.paths_changed()
@@ -127,6 +134,9 @@ class World:
         self.paths_changed()
 
     def readdress(self, number: int) -> None:
+        """Give a host another IPv4 address. ``settings`` computes it from how often the host is listed in
+        ``readdressed``.
+        """
         machine = self.machines[number]
         self.settings = replace(self.settings, readdressed=(*self.settings.readdressed, number))
         for old, new in zip(machine.addresses, self.settings.addresses(number), strict=True):
@@ -137,20 +147,24 @@ class World:
         self.paths_changed()
 
     def _addresses_of_site(self, site: int) -> set[str]:
-        return {
-            ip for host in self.settings.sites[site - 1].hosts for ip in self.settings.addresses(host, "4")
-        }
+        hosts = self.settings.sites[site - 1].hosts  # sites are numbered from 1
+        return {ip for host in hosts for ip in self.settings.addresses(host, families="4")}
 
     def paths_changed(self) -> None:
         """A path has changed: retransmit data, and notify everything that checks paths."""
         self.changes += 1
         self.network.retransmit()
-        self.network.watch()
+        self.network.watch()  # starts or stops the timeouts of connections
         for machine in self.machines.values():
             if machine.daemon is not None:
                 machine.daemon.paths_changed()
 
     def _reaches_from(self, machine: Machine, local_ip: str, remote_ip: str) -> bool:
+        """Like ``reaches``, for addresses as the daemon on ``machine`` knows them.
+
+        Sites behind NAT may have the same subnet, so the simulator appends the site to their addresses, as in
+        "192.168.1.2@3". ``locate`` adds that suffix to the addresses in the machine's own site.
+        """
         locate = partial(self.network.internet.locate, machine.addresses[0])
         return self.reaches(locate(local_ip), locate(remote_ip))
 
@@ -177,7 +191,7 @@ class World:
         groups: dict[tuple[PeerName, ...], list[Machine]] = {}
         for machine in self.running():
             assert machine.daemon is not None
-            if seeds := machine.daemon.ipam.ring.seeds:
+            if seeds := machine.daemon.ipam.ring.seeds:  # the hosts that shared the range at its bootstrap
                 groups.setdefault(seeds, []).append(machine)
         minorities = [machine for group in sorted(groups.values(), key=len)[:-1] for machine in group]
         for machine in self.machines.values():

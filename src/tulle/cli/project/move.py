@@ -1,4 +1,11 @@
-"""The command ``project move``, and the helper that it starts on the other host."""
+"""The command ``project move``, and the helper that it starts on the other host.
+
+``Move`` has the steps, and this module talks to the user. A ``Side`` calls the methods of a ``MoveHost``,
+either in this process or in the helper, over SSH.
+
+The command continues an interrupted move. ``Move.has_moved`` means that the target owns the data, or may own
+it. ``Move.is_done`` means that an earlier command has finished the whole move.
+"""
 
 import os
 import re
@@ -65,6 +72,7 @@ def move(
         raise click.UsageError("--directory needs an absolute path")
     local = MoveHost(session.client, session.state_dir)
     here, ssh = Side(local), shlex.join(("ssh", ssh_target))
+    # The command that an error recommends if the target lacks an image; "{}" stands for the image's name.
     copy_image = f"{ssh} docker save {{}} | docker load" if pull else f"docker save {{}} | {ssh} docker load"
     with Connection.to(ssh_target) as connection, connection.helper() as there, text_output(as_json):
         from_side, to_side = (there, here) if pull else (here, there)
@@ -80,7 +88,7 @@ def move(
             try:
                 with interruptible():
                     steps.run()
-            except Undecided:
+            except Undecided:  # only the user can say which host has the right data, so start nothing
                 raise
             except (UserError, KeyboardInterrupt) as error:
                 state = _recover(steps, local, to_source=connection if pull else None)
@@ -99,6 +107,10 @@ def move(
 
 
 def _confirm(steps: Move, yes: bool) -> None:
+    """Show what will happen, and raise UserError unless the user agrees.
+
+    ``yes`` does not cover leaving behind the files that are only in containers (``container_files``).
+    """
     inform(f"{steps.source.name} will stop {', '.join(steps.leaving.containers)}")
     for item in steps.leaving.items:
         inform(f"{steps.target.name} will get {item.shown} ({megabytes(item.size)})")
@@ -132,7 +144,7 @@ def _recover(steps: Move, local: MoveHost, to_source: Connection | None) -> str:
         # A new helper, because the first may be in the middle of an archive.
         with nullcontext(steps.source) if to_source is None else to_source.helper() as side:
             side.call(MoveHost.start_again, steps.stopped)
-        local.discard_own()
+        local.discard_own()  # if this host is the target, delete its incomplete copies
     except UserError as error:
         return (
             f"{source} still owns the data, but did not start again ({error}); run `tulle project up` there"

@@ -22,17 +22,18 @@ class Denials:
     def __init__(self, node: str, name_at: Callable[[Address], str]) -> None:
         self._node, self._name_at = node, name_at
         self._former: dict[int, tuple[str, float]] = {}
-        """By address: the pod that last released it, and when. The oldest entry comes first."""
+        """The pod that last released each address, and when; the oldest entry first. The key is the pod's
+        IPv4 address as an integer, to which ``pod_number`` also converts its IPv6 address."""
 
     def remember(self, released: Mapping[int, str]) -> None:
         """Record which pods have released their addresses. A Job's pod is often gone before a user asks why
         it has failed.
         """
         for address, pod in released.items():
-            self._former.pop(address, None)
+            self._former.pop(address, None)  # so that the entry moves to the end
             self._former[address] = pod, time.monotonic()
         if released:
-            for oldest in list(self._former)[:-MAX_FORMER_PODS]:
+            for oldest in list(self._former)[:-MAX_FORMER_PODS]:  # all but the newest entries
                 del self._former[oldest]
 
     def describe(
@@ -53,8 +54,8 @@ class Denials:
                 to_own_node = flow.destination in own_addresses
                 if ruleset.verdict(flow.direction, *ends, protocol, flow.port, to_own_node).allowed:
                     continue
-            subject = flow.destination if flow.direction == "Ingress" else flow.source  # the isolated pod
-            isolating = [] if former[subject] else ruleset.selecting(flow.direction, subject)
+            isolated_pod = flow.destination if flow.direction == "Ingress" else flow.source
+            isolating = [] if former[isolated_pod] else ruleset.selecting(flow.direction, isolated_pod)
             yield DeniedConnection(
                 node=self._node,
                 direction=flow.direction.lower(),
@@ -69,7 +70,7 @@ class Denials:
             )
 
     def _former_pod(self, address: Address, age: float) -> str:
-        """The pod that had the address ``age`` seconds ago, if it has released it since."""
+        """The pod that had the address ``age`` seconds ago, if it has released it since; otherwise ""."""
         pod, released_at = self._former.get(pod_number(address), ("", 0.0))
         return pod if time.monotonic() - age <= released_at else ""
 

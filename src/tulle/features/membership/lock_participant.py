@@ -1,7 +1,14 @@
 """Every host's part in ``tulle cluster encrypt``: it answers the survey, agrees, and restarts as a member.
 
-``locking`` describes the steps. A host that is off, or misses BEGIN, later finds that the others have
-admitted its key, and then restarts as a member too (``peer_keys``).
+The *initiator* is the host on which the user runs the command (``locking``). It leads a two-phase commit:
+
+1. In the *survey*, it asks each host by RPC for its key, and whether encrypted frames can pass.
+2. It sends an OFFER with the state of the encrypted cluster. Each host keeps that in memory, and sends an
+   ANSWER: empty, or its reason to refuse.
+3. When all have accepted, it sends BEGIN. Each daemon saves that state and restarts.
+
+A host that is off, or misses BEGIN, later finds that the others have admitted its key, and then restarts as a
+member too (``peer_keys``). ``node.members`` is None until that restart.
 """
 
 import logging
@@ -55,7 +62,7 @@ _RESTART_DELAY = 0.3
 class Attempt(msgspec.Struct, frozen=True):
     """One attempt to encrypt the cluster, with what this host stores if it succeeds."""
 
-    number: int = 0
+    number: int = 0  # from the OFFER, which ANSWER and BEGIN repeat; 0 without an OFFER
     member_state: Sequence[Save] = ()
     trusted_subnets: str = ""
 
@@ -70,7 +77,9 @@ class Participant:
         self._runner, self._node, self._rpc = core.runner, core.runner.node, core.rpc
         self._restart, self._on_answer = core.restart, on_answer
         options, mesh = core.options, self._node.mesh
-        self.me = ThisHost(host_key, mesh.self_name, options.nickname, None, kubernetes=options.kubernetes)
+        self.me = ThisHost(
+            host_key, mesh.self_name, options.nickname, password=None, kubernetes=options.kubernetes
+        )
         self.attempt = Attempt()
         """The last attempt that this host has begun or accepted. Each replaces the previous attempt."""
         self.channel = LockChannel()
@@ -80,6 +89,7 @@ class Participant:
         self._rpc.serve(READY_RPC, self._serve_ready)
 
     def start(self) -> None:
+        # ``finish`` runs a function now, and again after each error. The text describes it in messages.
         self._runner.spawn(Check("the end of an unauthenticated cluster", self._handle_messages).finish())
         self._runner.spawn(Check("the list of keys of other hosts", self._follow_if_encrypted).finish())
 
@@ -132,15 +142,15 @@ class Participant:
         Neighbours in the ``trusted`` subnets are left out, because their traffic stays unencrypted.
         """
         at, node = now().mono, self._node
-        return [
-            link.nickname or str(link.peer)
-            for link in node.mesh.links()
-            if node.transports.chosen(link.link) is not None
-            for name, status in node.transports.statuses(link.link, at)
-            if name == SleeveTransport.name
-            and status.state is not TransportState.ESTABLISHED
-            and not is_within(link.remote[0], trusted)
-        ]
+        blocked = []
+        for link in node.mesh.links():
+            if node.transports.chosen(link.link) is None:  # no transport reaches it
+                continue
+            for name, status in node.transports.statuses(link.link, at):
+                sleeve_fails = name == SleeveTransport.name and status.state is not TransportState.ESTABLISHED
+                if sleeve_fails and not is_within(link.remote[0], trusted):
+                    blocked.append(link.nickname or str(link.peer))
+        return blocked
 
     # -- steps 2 and 3: agree, and restart -----------------------------------------------------------------
 
@@ -161,7 +171,7 @@ class Participant:
         """Prepare the state of the encrypted cluster. Returns why that is impossible, or ""."""
         try:
             offer = msgspec.convert(message.body, Offer)
-            flag_values.subnets(offer.trusted_subnets)
+            flag_values.subnets(offer.trusted_subnets)  # only to validate them
             member_state = join(self.me, offer.conversion, random.SystemRandom(), now())
         except (msgspec.MsgspecError, BadMessage, UserError, ValueError) as error:
             return str(error)
@@ -180,7 +190,8 @@ class Participant:
         """Restart with the state of the current ``attempt``."""
         subnets = self.attempt.trusted_subnets
         settings = [trusted_subnets_record(subnets)] if subnets else []
+        # The record ``CLEARTEXT_UNTIL`` keeps the unencrypted tunnels in use for a while after the restart.
         changes = [*self.attempt.member_state, *settings, CLEARTEXT_UNTIL]
         # In a partial mesh, this daemon may still have to relay BEGIN to other hosts.
         delay = 10 * _RESTART_DELAY if self._node.mesh.is_partial else _RESTART_DELAY
-        self._restart(lambda _: changes, delay)
+        self._restart(lambda _: changes, delay)  # saves them in one transaction between the two runs

@@ -16,9 +16,12 @@ from tulle.text import some_of
 class DesiredBackend(NamedTuple):
     """What a container's label asks for.
 
-    ``endpoint`` gets the clients; it is None if the label publishes nothing. ``requests`` have no place in
-    their ports' queues yet. ``unapplied``: the parts of the label that have no effect, for ``status``.
-    ``moves_from``: another endpoint of the container, whose places in the queues ``endpoint`` takes over.
+    - ``endpoint`` gets the external clients. None: the label publishes nothing.
+    - ``requests``: the wanted ports. Competing requests for a port are ordered in a queue (``port_queue``);
+      the caller still has to set each request's ``place`` in it.
+    - ``unapplied``: the parts of the label that have no effect, for ``status``.
+    - ``moves_from``: another endpoint of the container, whose places ``endpoint`` takes over. Only the caller
+      sets it.
     """
 
     endpoint: Endpoint | None = None
@@ -51,11 +54,15 @@ def desired_backend(
     if endpoint is None:
         reason = "publishes no port, because all its networks are internal"
         return DesiredBackend(unapplied=[Unapplied(subject, reason, "connect it to a network that is not")])
-    closed = [
-        str(port) for _, _, port, _ in requests if list(parts_outside(port, open_ports.closed())) != [port]
-    ]
+    closed = [str(request.port) for request in requests if not _is_fully_open(request, open_ports)]
     if closed and open_ports.allowed:  # a host that opens no port at all only runs backends
         reason = f"names {some_of(closed)}, which this host does not open"
         remedy = "choose another port, or add it to --published-ports unless tulle itself uses it"
         unapplied.append(Unapplied(subject, reason, remedy))
     return DesiredBackend(endpoint, requests, tuple(unapplied))
+
+
+def _is_fully_open(request: PortRequest, open_ports: OpenPorts) -> bool:
+    """Whether this host may open every number of the requested port or port range."""
+    open_parts = parts_outside(request.port, open_ports.closed())
+    return open_parts == [request.port]

@@ -16,7 +16,7 @@ log = logging.getLogger(__name__)
 
 _MAX_SHOWN = 5
 _failures: dict[tuple[str, Hashable], tuple[Problem, str]] = {}
-"""Each failure's problem and the text of its cause, by ``of`` and ``work`` of ``report``."""
+"""Each failure's problem and the text of its cause. The key is the job's container (or "") and ``work``."""
 
 
 def report(work: Hashable, code: Code, effect: str, cause: object, remedy: str = "", *, of: str = "") -> None:
@@ -37,9 +37,9 @@ def resolved(work: Hashable, *, of: str = "") -> None:
 
 def forget(container: str) -> None:
     """Remove all failures of a disconnected container, given its ID or host-side veth."""
-    for key in list(_failures):
-        if container and key[0] == container:
-            _failures.pop(key, None)
+    for of, work in list(_failures):
+        if container and of == container:
+            _failures.pop((of, work), None)
 
 
 def clear() -> None:

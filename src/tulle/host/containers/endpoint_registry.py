@@ -31,7 +31,8 @@ class EndpointRegistry:
         self.events = EndpointEvents()
         self.config = replace(config, events=self.events)
         self.locks = KeyedLock()
-        """The lock of each container, by ``Endpoint.lock``. Hold it to change the container's endpoints."""
+        """The lock of each container. Hold it to change the container's endpoints. Its key,
+        ``Endpoint.lock``, is the container's ID, or the host-side veth while the ID is unknown."""
         self.tasks = Tasks()
         self.rechecks = Rechecks("the interface of the container at")  # retries failed work, by veth
 
@@ -46,7 +47,7 @@ class EndpointRegistry:
 
     @property
     def has_gateway(self) -> bool:
-        """Whether the host can be the gateway of containers."""
+        """Whether the host can be the default gateway of containers, at the address of its DNS server."""
         return self.config.resolver is not None
 
     # -- locks and background work -------------------------------------------------------------------------
@@ -59,7 +60,8 @@ class EndpointRegistry:
             yield self.endpoints.at(veth_name)
 
     async def each(self, veth_names: Iterable[str], work: Callable[[Endpoint], Awaitable[None]]) -> None:
-        """Do this work for the endpoints at these veths, with the lock of each.
+        """Do this work for the endpoints at these veths, with the lock of each. An endpoint whose veth tulle
+        still has to recreate (``lacks_interface``) is skipped.
 
         The holder of a lock may wait indefinitely for an address, so this does not wait for locks: an
         endpoint that is locked now is handled in the background.
@@ -78,7 +80,7 @@ class EndpointRegistry:
                 await do(veth_name)
 
     async def finish(self) -> None:
-        """Wait for the background work, such as the deletion of retired veths."""
+        """Wait for the background work, such as the deletion of disconnected containers' veths."""
         await self.tasks.finish()
 
     # -- changes of the list -------------------------------------------------------------------------------
@@ -119,12 +121,13 @@ class EndpointRegistry:
                 self.put(replace(endpoint, index=0))
 
     def _mark_gone(self, index: int) -> None:
+        """Like ``check``, for the veth with this interface index. ``Veths`` calls it."""
         endpoint = self.endpoints.with_index(index)
         if endpoint is not None:
             self.put(replace(endpoint, index=0))
 
     async def check_ipv6(self, veth_name: str = "") -> None:
-        """Update ``Endpoint.ipv6`` at this veth or at all, because other processes can turn IPv6 off."""
+        """Update ``Endpoint.ipv6``, because other processes can turn IPv6 off. "" means all veths."""
         chosen = [self.endpoints.at(veth_name)] if veth_name else self.endpoints
         checked = [endpoint for endpoint in chosen if endpoint is not None]
         for before, after in zip(checked, await self._with_ipv6(checked), strict=True):

@@ -19,7 +19,9 @@ From the host to a container:
    them ``ROUTED``, so that reverse-path filters find the route back to the container.
 
 The firewall only sees packets that have some route, and a host may have no default route. So container
-addresses get a *route of last resort*, in a routing table that is consulted after all others.
+addresses get a *route of last resort*, in a routing table that is consulted after all others. One route
+covers the cluster's address range (``describe``), and addresses on isolated networks get one each
+(``route``).
 
 From a container to the host: applications expect their host at their default gateway. If a container is in
 the set ``admitted``, the chain ``marked`` gives its connections to that address ``ROUTED``, and ``input``
@@ -49,7 +51,9 @@ from tulle.host.reconcile.routing_rules import RoutingRules, Rule
 from tulle.networks.ipv6 import with_prefix
 
 _ROUTING_TABLE = 6786
-_LAST_RESORT = RoutingRules((Rule(_ROUTING_TABLE, incoming="lo"),), 32768, first=False)
+_LAST_RESORT = RoutingRules((Rule(_ROUTING_TABLE, incoming="lo"),), priority=32768, first=False)
+"""The `ip rule` for that table. It follows the kernel's rules for ``main`` and ``default`` (32766 and 32767),
+and "lo" selects the packets that this host sends itself."""
 
 
 class HostAccessTable:
@@ -69,7 +73,7 @@ class HostAccessTable:
 
     async def start(self) -> None:
         """Load the table, with the addresses that a previous daemon left. Raises OSError."""
-        self.addresses = await asyncio.to_thread(_members, HOST_ACCESS, CONTAINERS[4])
+        self.addresses = await asyncio.to_thread(_members, HOST_ACCESS, CONTAINERS[4])  # the IPv4 set
         await self._load()
 
     async def shadowed_machines(self) -> list[IPv4Address]:
@@ -115,8 +119,8 @@ class HostAccessTable:
 
     def describe(self) -> list[KernelObject]:
         """For the reconciler: the route of last resort for the whole range, and its `ip rule`."""
-        bridge, inside = self._gateway.bridge, self._gateway.inside
-        return [Route(bridge, inside, _ROUTING_TABLE), _LAST_RESORT] if inside is not None else []
+        bridge, whole_range = self._gateway.bridge, self._gateway.inside
+        return [Route(bridge, whole_range, _ROUTING_TABLE), _LAST_RESORT] if whole_range is not None else []
 
     async def differences(self, complete: bool) -> list[Difference]:
         return await self._table.differences(complete, self._load)

@@ -2,7 +2,9 @@
 
 The daemon stores its answer for one container, name and record type. When that container repeats the query,
 an eBPF program replies from the map, without the daemon. The daemon deletes answers before they can be wrong,
-and sends heartbeats to show that it is still there to do so.
+and sends heartbeats to show that it is still there to do so. An answer is also ignored if another host has
+announced one of its addresses since the last heartbeat, because a new container may have that address. The
+eBPF programs record these announcements (gratuitous ARP) in the map ``dns_announced``.
 """
 
 import struct
@@ -53,7 +55,8 @@ def _pack_key(key: CacheKey) -> bytes:
 
 def _unpack_key(raw: bytes) -> CacheKey:
     ifindex, client, name, type_and_class = _KEY.unpack(raw)
-    return CacheKey(ifindex, client, name.rstrip(b"\0") + b"\0", int.from_bytes(type_and_class[:2]))
+    unpadded = name.rstrip(b"\0") + b"\0"  # in wire format, a name ends with one zero byte
+    return CacheKey(ifindex, client, unpadded, rtype=int.from_bytes(type_and_class[:2]))
 
 
 ANSWERS = Layout(
@@ -87,12 +90,12 @@ class DnsCacheMaps:
         count = reply[7] + reply[9]
         now = _boot_time()
         value = _VALUE.pack(
-            now & 0xFFFFFFFF,  # a serial number, which differs for each write
+            now & 0xFFFFFFFF,  # a serial that differs for each write, so eBPF notices a concurrent write
             now // 10**9,  # the time of the last use, in seconds
             reply[2 : HEADER - 2],  # the header without its ID and its last count
             count,
             len(records) // (count or 1),  # the size of each record
-            b"".join(address.packed for address in addresses),
+            b"".join(address.packed for address in addresses),  # to look up in ``dns_announced``
             records * 2,  # the kernel rotates the records, and each rotation is one slice of this
         )
         self._answers.set(key, value)

@@ -76,6 +76,8 @@ class _Sender(msgspec.Struct):
 
 
 class EndToEndEncryption:
+    """All sessions of this host. ``send`` encrypts outbound frames, and ``take`` decrypts inbound frames."""
+
     def __init__(self, outputs: EndToEndOutputs, clock: Callable[[], float] = time.monotonic) -> None:
         self.active = False  # whether the cluster is encrypted
         self.without_key = 0  # frames that were dropped because the key of their destination is unknown
@@ -101,7 +103,8 @@ class EndToEndEncryption:
         self._senders = {  # keep the sessions that use our current key pair and the peer's current key
             peer: sender
             for peer, sender in self._senders.items()
-            if sender.pairing == (settings.own[0].generation, settings.keys.get(peer))
+            if sender.pairing.generation == settings.own[0].generation  # ``own`` has the current pair first
+            and sender.pairing.peer_key == settings.keys.get(peer)
         }
         for sessions in self._inbound.values():
             sessions.set_keys(settings)
@@ -135,20 +138,20 @@ class EndToEndEncryption:
 
         ``alone``: the frame is small and no others wait, so it needs no ``flush``; see ``paths.Path.alone``.
         """
-        hops_left, dst, src, via = ROUTE.unpack_from(frame)
+        hops_left, dst, src, relay = ROUTE.unpack_from(frame)  # the last three are short ids
         peer = self._outputs.names.get(dst)
         # Our own frames still have the full hop limit. Their source's short id would not identify them,
         # because another host may just have taken that id.
         is_in_transit = hops_left < HOPS
         if is_in_transit or self._settings is None or peer in self._settings.keyless:
             return False
-        sender = None if peer is None else self._sender(peer, via)
+        sender = None if peer is None else self._sender(peer, relay)
         if peer is None or sender is None:
             self.without_key += 1
             return True
         if peer in self._settings.relay_only:  # no direct path is expected, so the relay will stay
             clamp_mss(frame, sender.outward.max_frame)
-        sender.packets.route = dst, src, via
+        sender.packets.route = dst, src, relay
         if alone:
             sender.outward.alone(frame)
         else:
@@ -174,13 +177,16 @@ class EndToEndEncryption:
             return None
         self.flush()  # a session over another relay ends here, and must not lose its waiting frames
         session = secrets.randbits(64)
-        keys = Keys(session_secret(shared_secret, self._settings.me, session), b"")  # a session only sends
+        send_secret = session_secret(shared_secret, self._settings.me, session)
+        keys = Keys(send_secret, b"")  # a session only sends, so it needs no secret for receiving
         packets = RelayedDatagrams(self._frame_buffer, self._outputs.forward)
-        # ``packets`` stands in for the socket, so of the target only the size and the group matter.
         path = NativePath(peer, send_index=session, receive_index=0, keys=keys)
         outward = PathSender(path, packets, self._buffers, self._clock)
         datagram_size = self._settings.mtu - HEADERS
-        outward.set_target(UsePath(PathId(0), None, _UNUSED_ADDRESS, size=datagram_size, group=GROUP))
+        # ``packets`` stands in for the socket, so of the target only the size and the group matter.
+        outward.set_target(
+            UsePath(PathId(0), short_id=None, endpoint=_UNUSED_ADDRESS, size=datagram_size, group=GROUP)
+        )
         made = self._senders[peer] = _Sender(pairing, relay, packets, outward)
         return made
 
@@ -200,7 +206,7 @@ class EndToEndEncryption:
 
         The caller recognizes such a frame by a reserved destination MAC address (``relayed_datagrams.MAC``).
         Each datagram has ``stride`` bytes, but the last may be shorter. They are decrypted one ``Run`` at a
-        time.
+        time: consecutive datagrams that were encrypted together.
         """
         found = unpack(frame)
         peer = self._outputs.names.get(ROUTE.unpack_from(frame)[_SRC])
@@ -222,7 +228,7 @@ class EndToEndEncryption:
                 return
             run = batch.run(at)
             self._take_run(sessions, run, peer)
-            at += run.number
+            at += run.number  # how many datagrams it has
 
     def _take_run(self, sessions: InboundSessions, run: Run, peer: PeerName) -> None:
         frames, dropped = sessions.take(run)

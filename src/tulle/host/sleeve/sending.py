@@ -41,6 +41,8 @@ _FAST_DATAGRAMS, _FAST_SECONDS = 700, 0.2
 class PathSender:
     """The sending half of a path to a tulle peer.
 
+    ``seal``: the cipher to use; by default, the fastest.
+
     ``may_be_slow``: use a group of 1 until the path has proved to be fast. A container's TCP gets only one
     acknowledgement for each unit. With larger groups, its slow start would have too few delay samples to stop
     in time, and would fill a slow link's buffer before the sleeve's probes can reduce the group.
@@ -64,7 +66,9 @@ class PathSender:
             self._keys = SendingKeys(path.keys.send, seal or fastest(), clock())
         self._tag = TAG if self._keys else 0  # bytes of the authentication tag
         self.sent = 0  # number of datagrams sent, and so the number of the next one
-        self.small = 0  # how many datagrams with frames were small enough for any path
+        self.small = 0
+        """How many datagrams with frames were small enough for any path. From this, the search for the path's
+        MTU learns whether large datagrams are in use."""
         self._endpoint = UdpAddress("0.0.0.0", 0)
         self._local = ""  # the source address; "" lets the kernel choose
         self._chunk_size = 0  # the bytes of a unit that fit into one datagram
@@ -146,8 +150,8 @@ class PathSender:
             pack = LENGTH.pack
             together = b"".join([part for frame in waiting for part in (pack(len(frame)), frame)])
             self._send_one(Kind.FRAMES, together, self._endpoint, self._local)
-        size = HEADER.size + self._chunk_size - self._room_left
-        if size <= SAFE:
+        datagram_size = HEADER.size + self._chunk_size - self._room_left
+        if datagram_size <= SAFE:  # the size that every path transports
             self.small += 1
         self._waiting = []
         self._room_left = 0
@@ -155,7 +159,7 @@ class PathSender:
     def message(self, order: SendMessage, attachments: Sequence[bytes] = ()) -> None:
         """Send a message of the daemon. If the kernel refuses it, it is lost."""
         body = b"".join([LENGTH.pack(len(part)) + part for part in (order.message, *attachments)])
-        body = body.ljust(order.size - HEADER.size - self._tag, b"\0")
+        body = body.ljust(order.size - HEADER.size - self._tag, b"\0")  # pad the datagram to ``order.size``
         self._send_one(Kind.MESSAGE, body, order.endpoint, order.local)
 
     def _send_one(self, kind: Kind, body: bytes, endpoint: UdpAddress, local: str) -> None:
@@ -187,11 +191,13 @@ class PathSender:
         whose single segments fit into ``_MAX_GROUP`` datagrams.
         """
         if len(frame) + self._tag > self._group * self._chunk_size:
-            found = Superframe.read(frame)
-            max_unit = _MAX_GROUP * self._chunk_size
-            if found is not None and found.payload + found.gso_size + self._tag <= max_unit:
-                self._send_split(found, frame)
-                return
+            superframe = Superframe.read(frame)
+            if superframe is not None:
+                head_size = superframe.payload  # the headers end where the payload begins
+                smallest_unit = head_size + superframe.gso_size + self._tag  # with one segment
+                if smallest_unit <= _MAX_GROUP * self._chunk_size:
+                    self._send_split(superframe, frame)
+                    return
         self._send_whole(frame)
 
     def _measure_speed(self) -> None:
@@ -212,7 +218,8 @@ class PathSender:
         if aead is not None:
             aead.encrypt_into(unit_nonce, frame, header, place[:length])
         layout.headers[: count * HEADER.size] = headers(header, count)
-        self._socket.send_many(layout, count, chunk + HEADER.size, count, self._endpoint, self._local)
+        datagram_size, per_unit = chunk + HEADER.size, count  # all datagrams are one unit
+        self._socket.send_many(layout, count, datagram_size, per_unit, self._endpoint, self._local)
 
     def _send_split(self, superframe: Superframe, frame: memoryview) -> None:
         """Split a superframe into smaller superframes, and send each as one unit. The units are padded so
@@ -263,9 +270,8 @@ class PathSender:
 
     def _send_chunks(self, layout: Layout, length: int, chunk: int, per_unit: int) -> None:
         """Send ``length`` bytes of a buffer with their headers; ``per_unit`` datagrams are one unit."""
-        self._socket.send_many(
-            layout, layout.cut(length), chunk + HEADER.size, per_unit, self._endpoint, self._local
-        )
+        count, datagram_size = layout.cut(length), chunk + HEADER.size
+        self._socket.send_many(layout, count, datagram_size, per_unit, self._endpoint, self._local)
 
 
 def _even_chunk_size(length: int, limit: int) -> int:

@@ -69,7 +69,7 @@ def is_own_address(address: str) -> bool:
 
 def from_socket(name: tuple[Any, ...]) -> Address:
     """Convert a tuple from a socket's method, such as ``getpeername``, to an ``Address``."""
-    ip, port, *rest = name
+    ip, port, *rest = name  # for IPv6, ``rest`` has the flow label and the zone's interface index
     if ip.startswith(_MAPPED) and "." in ip:
         return ip.removeprefix(_MAPPED), port
     return _with_zone(ip, rest[1] if rest else 0), port
@@ -104,7 +104,7 @@ def _pack(address: Address, family: int) -> bytes:
     packed = socket.inet_pton(family, ip)
     if family == socket.AF_INET:
         return _IPV4.pack(family, port.to_bytes(2, "big"), packed).ljust(NAME_SIZE, b"\0")
-    return _IPV6.pack(family, port.to_bytes(2, "big"), packed, rest[1])
+    return _IPV6.pack(family, port.to_bytes(2, "big"), packed, rest[1])  # the zone's interface index
 
 
 _pack_cached = lru_cache(maxsize=1024)(_pack)

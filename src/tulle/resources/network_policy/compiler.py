@@ -27,9 +27,11 @@ class PolicyCompiler:
     """Call the ``set_*`` methods in any order, with None for a deleted object, and then ``ruleset``."""
 
     def __init__(self, node: str, reserved: Sequence[Subnet] = ()) -> None:
-        """``reserved``: see ``KnownNodes``."""
+        """``node``: this node's name. ``reserved``: the subnets from which tulle adds addresses to it."""
         self._index = PodIndex(node)
         self._translations: dict[str, Translation] = {}
+        """By each NetworkPolicy's key: its ``policies``, one for each direction, and the definitions of the
+        ``sets`` that they refer to."""
         self._nodes = KnownNodes({}, (), reserved)
         self._changed: set[int] = set()  # the addresses to test in the next ``_update_sets``
         # The cached sets by name, each with its definition and its members.
@@ -107,7 +109,7 @@ class PolicyCompiler:
         port_sets: dict[str, frozenset[int]] = {}
         isolated = {direction: self._unknown_sandboxes() for direction in DIRECTIONS}
         for translation in self._translations.values():
-            subjects = self._members(translation.subjects, translation.selection)
+            subjects = self._members(name=translation.subjects, definition=translation.selection)
             if subjects:  # it selects a pod here
                 policies |= translation.policies
                 for policy in translation.policies.values():
@@ -116,7 +118,8 @@ class PolicyCompiler:
                     sets = port_sets if isinstance(definition, PortName) else pod_sets
                     sets[name] = self._members(name, definition)
         # Drop the cached sets that no policy refers to any more.
-        needed = pod_sets.keys() | {translation.subjects for translation in self._translations.values()}
+        subject_set_names = {translation.subjects for translation in self._translations.values()}
+        needed = pod_sets.keys() | subject_set_names
         self._selections = {name: self._selections[name] for name in needed & self._selections.keys()}
         self._port_names = {name: self._port_names[name] for name in port_sets}
         sandboxes = self._index.sandboxes
@@ -125,11 +128,11 @@ class PolicyCompiler:
             pod_sets,
             port_sets,
             isolated={direction: frozenset(pods) for direction, pods in isolated.items()},
-            isolated_veths={
+            isolated_veths={  # a sandbox's veth is "" until its pod is connected
                 direction: frozenset(sandboxes[address].veth for address in pods) - {""}
                 for direction, pods in isolated.items()
             },
-            namespaces={
+            namespaces={  # of the isolated pods, whose keys are NAMESPACE/NAME
                 address: sandboxes[address].pod_key.partition("/")[0]
                 for pods in isolated.values()
                 for address in pods
@@ -142,7 +145,7 @@ class PolicyCompiler:
 
     def _members(self, name: str, definition: SetDefinition) -> frozenset[int]:
         """The members of a set, which are computed and cached on first use."""
-        if isinstance(definition, frozenset):
+        if isinstance(definition, frozenset):  # a fixed set of nodes' addresses
             return definition
         if isinstance(definition, Selection):
             if name not in self._selections:
@@ -160,8 +163,8 @@ class PolicyCompiler:
         holders = self._index.holders
         if len(changed) > MAX_SINGLE_UPDATES:
             self._selections, self._port_names = {}, {}
-        affected = (known.get(address) for known in (holders, self._last_holders) for address in changed)
-        namespaces = {pod.metadata.namespace for pod in affected if pod is not None}
+        new_and_old_pods = [*map(holders.get, changed), *map(self._last_holders.get, changed)]
+        namespaces = {pod.metadata.namespace for pod in new_and_old_pods if pod is not None}
         for name, (selection, members) in self._selections.items():
             if isinstance(selection.namespaces, str) and selection.namespaces not in namespaces:
                 continue  # it selects in one namespace, and no pod has changed there

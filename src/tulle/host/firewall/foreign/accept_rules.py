@@ -3,6 +3,11 @@
 tulle adds accept rules to those of their chains that drop by default. That is impossible in a *protected*
 table, which only the process that made it can change. If firewalld protects its table, tulle configures
 firewalld through D-Bus instead.
+
+An administrator may allow the mesh port only for some sources, or allow containers only some destinations.
+tulle adds no accept rule that would defeat such an *allowlist*.
+
+A ``ChainPlan`` has the ``actual`` rules of one foreign chain, and the ``rules`` that it should have.
 """
 
 import asyncio
@@ -55,7 +60,7 @@ class AcceptRules:
         self.firewalld = FirewalldState()
         self.strict_forward_ports: list[range] | None = None
         """With StrictForwardPorts=yes, the only ports whose DNAT firewalld accepts; otherwise None."""
-        self.docker_ports = False  # Docker's ``ports`` need an accept rule: see ``docker_user``
+        self.docker_ports = False  # Docker's ``ports`` need an accept rule (``accepted_traffic``)
         self.allowlists: Allowlists | None = None  # None until the first ``read``
         self._allowlist_inputs: object = None  # what ``allowlists`` was computed from
         self._written: dict[str, list[ForeignRule]] = {}
@@ -71,15 +76,17 @@ class AcceptRules:
 
     async def remove(self) -> None:
         """Remove tulle's rules from all other firewalls."""
-        await asyncio.to_thread(self.foreign.apply_to_legacy, None)  # waits for the lock of legacy iptables
+        # This waits for the lock of legacy iptables.
+        await asyncio.to_thread(self.foreign.apply_to_legacy, accepted=None)
         for chain in await self._chains_with_own_rules():
             with suppress(PermissionError):
-                await asyncio.to_thread(self.foreign.apply, chain, None)
+                await asyncio.to_thread(self.foreign.apply, chain, accepted=None)
         await asyncio.to_thread(firewalld_api.remove, self._config.bridge)
 
     async def _chains_with_own_rules(self) -> list[ChainPlan]:
+        """The chains that have rules of tulle: those that must change if no traffic is to be accepted."""
         await asyncio.to_thread(self.foreign.read)
-        return await asyncio.to_thread(self.foreign.changes, None)
+        return await asyncio.to_thread(self.foreign.changes, accepted=None)
 
     def accepted(self, wanted: Wanted | None = None) -> AcceptedTraffic:
         """The traffic that other firewalls must accept now, or if the main table's inputs were ``wanted``."""
@@ -112,7 +119,10 @@ class AcceptRules:
         self.strict_forward_ports = await asyncio.to_thread(firewalld.strict_forward_ports)
         protected = await asyncio.to_thread(protected_tables.read_all)
         settings = await self.firewalld.differences(
-            protected.get(firewalld.TABLE), self.foreign, self._config, bool(self._main.peers.addresses)
+            protected.get(firewalld.TABLE),
+            self.foreign,
+            self._config,
+            has_peers=bool(self._main.peers.addresses),
         )
         chains = [
             each for each in await self._incomplete_chains() if not self._is_left_to_owner(each, protected)
@@ -125,7 +135,8 @@ class AcceptRules:
 
     def _difference(self, chain: ChainPlan) -> Difference:
         what, restore = f"the rule for tulle in the chain {chain}", partial(self._accept_in, chain)
-        expected = chain.is_routine(self._written.get(str(chain), ()))  # if so, no repair is reported
+        # No repair is reported if normal operation explains the difference, such as a new rule of fail2ban.
+        expected = chain.is_routine(self._written.get(str(chain), ()))
         return Difference("firewall", what, "was missing", restore, expected)
 
     def _is_left_to_owner(
@@ -137,13 +148,15 @@ class AcceptRules:
         in input and output chains, for the mesh port.
         """
         is_firewalld = chain.table.name.startswith("firewalld")  # it has a second table during a reload
-        if is_firewalld and self.firewalld.settings is not None:
+        if is_firewalld and self.firewalld.settings is not None:  # they were read by D-Bus
             return True
         table = protected.get((FAMILIES[chain.table.family], chain.table.name))
         if table is None:
             return False
-        has_ports = chain.hook in ("prerouting", "forward") or table.has_rule_for(self._config.port, "tcp")
-        return has_ports and protected_tables.includes(table.interfaces, self._config.bridge)
+        needs_mesh_port = chain.hook not in ("prerouting", "forward")
+        if needs_mesh_port and not table.has_rule_for(self._config.port, "tcp"):
+            return False
+        return protected_tables.includes(table.interfaces, self._config.bridge)
 
     async def _accept_in(self, chain: ChainPlan) -> None:
         try:

@@ -89,10 +89,10 @@ class Holder(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class FormerAddresses:
-    """The table of last holders, which outlives their containers and the daemon. ``keep`` saves a record
-    soon.
+    """The table of last holders, which outlives their containers and the daemon.
 
-    ``networks`` returns the isolated networks that exist.
+    ``records`` are from the state file, and ``keep`` queues a change for it. ``networks`` returns the
+    isolated networks that exist.
     """
 
     def __init__(
@@ -136,8 +136,8 @@ class FormerAddresses:
                 self._keep(Save(KIND, key, msgspec.json.encode(expired)))
 
     def _reserve(self, holder: Holder, network: Network) -> None:
-        """Reserve the address for the holder's name. A one-off container passes "", and reserves nothing."""
-        self._reservations.record(network, holder.address, "" if holder.is_one_off else holder.name)
+        """Replace the address's reservation by one for the holder's name, or by none for a one-off holder."""
+        self._reservations.record(network, holder.address, replica="" if holder.is_one_off else holder.name)
 
     def holders(self, network: Network, subnet: IPv4Network) -> list[Holder]:
         """The last holders of the addresses in a subnet of a network, the latest first."""
@@ -153,7 +153,10 @@ class FormerAddresses:
         """tulle's IPAM driver has given out an address, to the last holder's successor or to another
         container."""
         key = _key(network.id, address)
-        (self._for_successors.add if to_successor else self._for_successors.discard)(key)
+        if to_successor:
+            self._for_successors.add(key)
+        else:
+            self._for_successors.discard(key)
 
     def displaced_by(self, endpoint: Endpoint) -> Holder | None:
         """The last holder of a new endpoint's address, unless no host can mistake the endpoint for it."""
@@ -188,6 +191,7 @@ class FormerAddresses:
 
     def endpoint_changed(self, change: Change) -> None:
         """Forget the last holder of an address that is now used outside of Docker's network driver."""
+        # Only the endpoints of that driver have ``moves_interface``.
         if change.after is not None and not change.after.engine.moves_interface:
             for address in change.after.addresses:
                 self._remove(_key(change.after.network.id, address.ip))
@@ -197,6 +201,7 @@ class FormerAddresses:
         return (holder for holder, _ in self._with_networks(container))
 
     def _with_networks(self, container: ContainerInfo) -> Iterator[tuple[Holder, Network]]:
+        """Like ``holders_of``, each with its network. Networks that this host does not know are skipped."""
         labels = container.labels
         is_service = labels.project and labels.service
         for interface in container.interfaces:
@@ -216,7 +221,9 @@ class FormerAddresses:
             yield holder, endpoint.network
 
     def _container_changed(self, _before: ContainerInfo | None, container: ContainerInfo | None) -> None:
-        for holder, network in self._with_networks(container) if container is not None else ():
+        if container is None:  # it was removed, but stays the last holder
+            return
+        for holder, network in self._with_networks(container):
             self._reserve(holder, network)
             self._put(holder)
 
@@ -224,6 +231,7 @@ class FormerAddresses:
         """Record a container that has its address now, as the latest holder."""
         self._names_dropped.pop(holder.key, None)
         known = self._holders.pop(holder.key, None)
+        # ``holder`` has no ``sequence`` yet, so the comparison ignores that field.
         if known is None or msgspec.structs.replace(known, sequence=0) != holder:
             self._store_as_latest(holder)
         else:
@@ -241,11 +249,11 @@ class FormerAddresses:
         }
         networks = self._network_ids()
         stopped = [holder for key, holder in self._holders.items() if key not in in_use]
-        latest = {network_id: self._reservations.latest(network_id) for network_id in networks}
+        latest_of_replicas = {network_id: self._reservations.latest(network_id) for network_id in networks}
         stopped.sort(  # False comes first, and equal holders keep their order: the oldest first
             key=lambda holder: (
                 holder.network_id in networks,
-                holder.address in latest.get(holder.network_id, ()),
+                holder.address in latest_of_replicas.get(holder.network_id, ()),
             )
         )
         for holder in stopped[: MAX_REMEMBERED // 16 + 1]:

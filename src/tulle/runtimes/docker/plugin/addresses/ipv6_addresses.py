@@ -5,13 +5,13 @@ the IPv6 address, without saying that they belong together (``assignAddress`` in
 libnetwork/endpoint.go). It creates one endpoint of a network at a time (``Network.CreateEndpoint``), but
 several networks can have the same pool.
 
-When tulle copies a user's network into another host's engine, the copy gets a second IPv6 pool: the subnet
-that the network has in the engine where it was created. That pool is only for fixed addresses (``--ip6``).
-
 So requests are matched by their order. ``begin_creation`` and ``end_creation`` bracket the creation of a
 network, and an IPv6 pool request in between belongs to it. ``begin_start`` and ``end_start`` bracket the
 start of a container. An IPv6 address request waits until only one container of its pool is starting, or
 takes the newest after a timeout.
+
+When tulle copies a user's network into another host's engine, the copy gets a second IPv6 pool: the subnet
+that the network has in the engine where it was created. That pool is only for fixed addresses (``--ip6``).
 """
 
 import asyncio
@@ -76,37 +76,43 @@ class Ipv6Addresses:
         return {}
 
     def request_pool(self, wanted: str) -> Response:
-        """The IPv6 addresses of a new network. Raises UserError if the user chose others."""
+        """The IPv6 pool of the network that is being created. ``wanted``: its IPv6 ``--subnet``, or "".
+
+        Normally, the subnet is derived from the IPv4 subnet. Any other subnet becomes a pool for fixed
+        addresses, which only an isolated network may have. Raises UserError.
+        """
         if not self._creations:
             raise UserError("Docker requested no IPv4 addresses for this network; create it again", 503)
         pool = self._creations[0].ipv4_pool
-        subnet = subnet_with_prefix(pool.subnet)
-        chosen = plugin_messages.ipv6_subnet(wanted) if wanted else subnet
-        if chosen != subnet and not pool.isolated:
+        derived = subnet_with_prefix(pool.subnet)
+        chosen = plugin_messages.ipv6_subnet(wanted) if wanted else derived
+        if chosen != derived and not pool.isolated:
             raise UserError(
                 "the IPv6 addresses of containers follow from their IPv4 addresses;"
                 f" leave the --subnet {wanted} out"
             )
-        ident = f"{_POOL}{pool.ident}" if chosen == subnet else f"{_FIXED_POOL}{chosen}"
-        return {"PoolID": ident, "Pool": str(chosen), "Data": {plugin_messages.GATEWAY: str(chosen)}}
+        ident = f"{_POOL}{pool.ident}" if chosen == derived else f"{_FIXED_POOL}{chosen}"
+        no_gateway = {plugin_messages.GATEWAY: str(chosen)}  # the subnet's own address means "no gateway"
+        return {"PoolID": ident, "Pool": str(chosen), "Data": no_gateway}
 
     async def request_address(self, request: AddressRequest) -> Response:
-        """The address that belongs to the IPv4 address of the same container."""
+        """Respond to a request for a fixed address, for the gateway, or for a container's derived address."""
         if request.pool_id.startswith(_FIXED_POOL):
             subnet = plugin_messages.ipv6_subnet(request.pool_id.removeprefix(_FIXED_POOL))
             address = plugin_messages.ipv6_address(request.address or "")
             return {"Address": f"{address}/{subnet.prefixlen}", "Data": {}}
         pool = parse_pool(request.pool_id.removeprefix(_POOL))
         length = subnet_with_prefix(pool.subnet).prefixlen
-        if request.address:  # from ``--ip6``; ``check`` validates it when the endpoint is created
+        if request.address:  # from ``--ip6``; ``check`` below validates it when the endpoint is created
             return {"Address": f"{plugin_messages.ipv6_address(request.address)}/{length}", "Data": {}}
         if (request.options or {}).get(plugin_messages.ADDRESS_KIND) == plugin_messages.GATEWAY:
-            return {"Address": str(subnet_with_prefix(pool.subnet)), "Data": {}}
+            return {"Address": str(subnet_with_prefix(pool.subnet)), "Data": {}}  # "no gateway"
         await wait_until(lambda: len(self._starting_in(pool)) == 1, AMBIGUITY_TIMEOUT, PAUSE)
         starting = self._starting_in(pool)
         if not starting:
             raise UserError("Docker requested no IPv4 address for this container; start it again", 503)
-        return {"Address": str(interface_with_prefix(IPv4Interface((starting[-1], pool.subnet.prefixlen))))}
+        newest = IPv4Interface((starting[-1], pool.subnet.prefixlen))
+        return {"Address": str(interface_with_prefix(newest))}
 
     def _starting_in(self, pool: Pool) -> list[IPv4Address]:
         return [address for address, ident in self._starting.items() if ident == pool.ident]
