@@ -30,9 +30,10 @@ JOIN_TOKEN = re.compile(r"tulle1[A-Za-z0-9_-]{30,}")
 
 @dataclass(slots=True)
 class Session:
-    """The context of one command: the executable's ``personality``, and which daemon the command is for."""
+    """The context of one command: how the executable was called, and which daemon the command is for."""
 
     personality: Personality
+    """The defaults for the executable's name, which is ``tulle``, or ``weave`` for Weave Net's scripts."""
     socket: str = DEFAULT_SOCKET
     state_dir: str = DEFAULT_STATE_DIR
     given: frozenset[str] = frozenset()
@@ -276,5 +277,5 @@ def _remember(ctx: click.Context, param: click.Parameter, value: str | None) -> 
         checked(check_socket_path, path, ctx)
     elif not path or "\0" in path:
         raise click.UsageError("the state directory must not be empty or hold a NUL", ctx)
-    setattr(ctx.obj, param.name or "", path)
+    setattr(ctx.obj, param.name or "", path)  # ``ctx.obj`` is the ``Session``
     ctx.obj.given |= {param.name}

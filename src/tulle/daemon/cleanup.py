@@ -65,7 +65,7 @@ async def remove_everything(options: LaunchOptions) -> list[str]:
 
 async def _record_cut_off(options: LaunchOptions, store: Store) -> list[str]:
     """Record the running containers that are about to lose their network. Returns warnings."""
-    policies = PolicyStore(store.load(), lambda _: None).all()
+    policies = PolicyStore(store.load(), keep=lambda _: None).all()  # only reads, so it saves nothing
     docker_socket = docker.restored_socket(store.load())
     engine = DockerClient(docker_socket) if docker_socket else None
     try:
@@ -99,10 +99,12 @@ async def remove_unused(options: LaunchOptions) -> int:
     """
     if not _has_bridge(options.bridge):
         return 0
-    with Rtnl() as rtnl:  # Docker moves the interface of a disconnected container back to the host
+    # Docker moves the interface of a disconnected container back to the host. So count only the veths whose
+    # other end is in another network namespace.
+    with Rtnl() as rtnl:
         in_containers = {link.name for link in list_links(rtnl, "veth") if link.peer_namespace is not None}
     connected = sum(endpoint.veth in in_containers for endpoint in await list_endpoints(options.bridge))
-    if connected:
+    if connected:  # remove only tulle's entries in firewalld's permanent configuration
         await asyncio.to_thread(firewalld_api.remove, options.bridge, keep_runtime=True)
     else:
         with _locked_store(options):
@@ -119,7 +121,7 @@ async def remove_from_kernel(options: LaunchOptions) -> None:
     """Remove all of tulle's kernel objects. Each step does nothing if its object does not exist."""
     bridge = options.bridge
     if _has_bridge(bridge):
-        files = ContainerFiles(None, options.resolv_conf)
+        files = ContainerFiles(dns=None, host_conf=options.resolv_conf)
         for endpoint in await list_endpoints(bridge):
             files.remove(endpoint.container.id)
         await redirects.remove_all(bridge)

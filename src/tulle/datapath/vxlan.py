@@ -13,6 +13,9 @@ path that carries no frames mostly gets small echoes.
 
 This transport also sends the echoes of the failure detector (``watch``) to hosts to which the mesh has no
 route. A reply shows that only their daemon is down.
+
+Probes carry the link's ``conn_uid``, a number that both of its ends know. ``WireguardTransport`` inherits all
+of this probing.
 """
 
 import math
@@ -61,7 +64,8 @@ IDLE_SIZE_CHECK = 600.0
 """Seconds between full-size echoes on a working path without traffic."""
 
 IN_USE_FOR = 1.5 * INTERVAL
-"""Seconds after a report of traffic for which a path is in use: long enough for its next regular echo."""
+"""Seconds after a report of traffic (``used``) for which a path gets full-size echoes: long enough for its
+next regular echo."""
 
 
 class _Path(msgspec.Struct, eq=False):
@@ -72,7 +76,7 @@ class _Path(msgspec.Struct, eq=False):
     echoes: EchoMonitor
     changed_at: float
     """When the path was opened, established or lost."""
-    established: bool = False
+    established: bool = False  # what was last reported; ``_update_state`` makes it follow ``healthy``
     was_established: bool = False  # at any time
     silent: bool = False  # established, but the latest echoes are unanswered
     in_use_until: float = -math.inf  # see ``IN_USE_FOR``
@@ -120,7 +124,7 @@ class VxlanTransport:
         schedule: ProbeSchedule | None = None,
     ) -> None:
         self._schedule = schedule or ProbeSchedule()
-        self._activity = Activity()  # which peers are in use, and which are idle
+        self._activity = Activity()  # decides how often a path is probed; ``used`` decides the echoes' size
         self._self_id = self_id
         self._mtu = mtu
         self._port = port
@@ -258,14 +262,16 @@ class VxlanTransport:
         if reason:
             is_permanent = self._permanent_reason(path.neighbour)
             state = TransportState.UNUSABLE if is_permanent else TransportState.TRYING
-            return TransportStatus(state, None, None, False, reason)
+            return TransportStatus(state, mtu=None, rtt=None, encrypted=False, reason=reason)
         if path.established:
-            rtt, loss = path.echoes.rtt, path.echoes.loss
-            return TransportStatus(TransportState.ESTABLISHED, self._mtu, rtt, False, "", loss=loss)
+            state, rtt, loss = TransportState.ESTABLISHED, path.echoes.rtt, path.echoes.loss
+            return TransportStatus(state, mtu=self._mtu, rtt=rtt, encrypted=False, reason="", loss=loss)
         state = TransportState.LOST if path.was_established else TransportState.TRYING
-        if path.neighbour.translated and not path.was_established:
+        if path.neighbour.translated and not path.was_established:  # there is NAT between the hosts
             state = TransportState.UNUSABLE
-        return TransportStatus(state, None, path.echoes.rtt, False, self._failure_reason(path))
+        return TransportStatus(
+            state, mtu=None, rtt=path.echoes.rtt, encrypted=False, reason=self._failure_reason(path)
+        )
 
     def collect(self) -> list[TransportEvent]:
         events, self._events = self._events, []
@@ -279,7 +285,8 @@ class VxlanTransport:
         path = next(matching, None)
         if path is None or self._permanent_reason(path.neighbour):  # it belongs to another transport
             return
-        if path.heartbeats.hear(now):
+        should_acknowledge = path.heartbeats.hear(now)
+        if should_acknowledge:
             self._events.append(SendControl(path.link, ACKNOWLEDGE, b""))
         self._review(path, now)
 
@@ -336,6 +343,7 @@ class VxlanTransport:
     def _send_echoes(self, path: _Path, now: float) -> None:
         self._set_intervals(path, now)
         for sequence, full in path.echoes.due_probes(now):
+            # Only ``full`` probes decide whether the path works. They are small if the MTU is known to fit.
             size = self._full_size if full and path.needs_size_check(now) else SMALL
             self._send(path, ECHO_ETHERTYPE, Echo(path.neighbour.conn_uid, sequence, size).encode())
 
@@ -400,7 +408,7 @@ class VxlanTransport:
     def _other_port(self, neighbour: Neighbour) -> str:
         """The error text if the neighbour uses another mesh port than we do; otherwise ""."""
         theirs, ours = neighbour.mesh_port, self._port - 1
-        if theirs not in (None, ours):
+        if theirs not in (None, ours):  # None: the neighbour does not announce its port
             return f"the peer uses --port {theirs} and we {ours}: tunnels need the same port on all hosts"
         return ""
 
@@ -409,7 +417,7 @@ class VxlanTransport:
         port = self._reported_port
         if path.neighbour.translated and not path.was_established:
             return f"a router between translates addresses (NAT) and does not pass UDP port {port}"
-        heard = path.heartbeats.heard is not None
+        heard = path.heartbeats.heard is not None  # a heartbeat of the peer has arrived
         if path.neighbour.native and path.echoes.small_passes:
             return (
                 f"packets of full size ({self._mtu} bytes) do not pass, small ones do: the MTU of the"
@@ -419,7 +427,7 @@ class VxlanTransport:
             return f"frames from the peer arrive, ours do not: UDP port {port} is blocked on the path to it"
         if path.echoes.replies_late:
             return OVERLOADED
-        if path.heartbeats.acknowledged and not path.neighbour.native:
+        if path.heartbeats.acknowledged and not path.neighbour.native:  # our heartbeats have arrived there
             return f"no heartbeat from the peer on UDP port {port}"
         return f"no answer from the peer on UDP port {port}; a firewall between may block it"
 

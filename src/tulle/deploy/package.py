@@ -30,7 +30,12 @@ _BUILDING = threading.RLock()
 
 @dataclass(frozen=True, slots=True)
 class Package:
-    """A .deb or .rpm of tulle with its requirements. Its file may be built only when it is needed."""
+    """A .deb or .rpm of tulle with its requirements. There are three kinds:
+
+    - An existing file, from ``read``.
+    - The package that is installed here, from ``installed``. ``file`` builds it from the installed files.
+    - An RPM with a ``source``, from ``for_host``. ``file`` converts it from that Debian package.
+    """
 
     path: Path
     version: str
@@ -53,12 +58,14 @@ class Package:
         return file_name(self.version, _ARCHITECTURES.get(machine, machine), format)
 
     def for_host(self, machine: str, format: Format) -> Package:
-        """The package that fits such a host, if there is one; otherwise this package.
+        """The package that fits such a host, if there is one; otherwise this package, so the caller must
+        still check the result.
 
         A release's RPM is signed, so it takes precedence over a converted Debian package.
         """
         if found := self._find(machine, format):
             return found
+        # If a Debian package is found now, the missing format was RPM, so plan a conversion.
         source = self._find(machine, "deb")
         if source is None or self.build_directory is None:
             return self

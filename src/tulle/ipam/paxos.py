@@ -40,7 +40,7 @@ NOBODY = NodeId(UNKNOWN_PEER, 0)
 
 
 class Proposal(NamedTuple):
-    """A ballot; the greater one wins. Round 0 means none."""
+    """A proposal's number, also called a ballot. The greater one wins; round 0 means no proposal."""
 
     round: int
     proposer: NodeId
@@ -90,7 +90,8 @@ class Elector:
         self.voters: frozenset[PeerName] | AllPeers = ALL_PEERS
         """The peers whose votes are valid besides our own."""
         self.waits_for_voters = True
-        """Whether we wait for our voters before we follow a proposer that is not among them."""
+        """Whether we wait for our voters before we follow a proposer that is not among them. ``election``
+        clears this after a timeout, because a voter may be gone for good."""
         self.votes: dict[NodeId, Vote] = {} if own is None else {me: own}
 
     @property
@@ -100,6 +101,7 @@ class Elector:
 
     @property
     def peers(self) -> frozenset[PeerName]:
+        """All peers that have voted, even if they are not our voters."""
         return frozenset(node.name for node in self.votes)
 
     @property
@@ -130,12 +132,15 @@ class Elector:
     def vote(self) -> bool:
         """Promise and accept what the rules allow. True if our vote changed, which must be sent then."""
         before = self.votes.get(self.me, NO_VOTE)
+        # As an acceptor, promise the highest ballot that we may follow.
         ballots = {vote.promise for vote in self.votes.values()}
         promise = max([before.promise, *filter(self._may_promise, ballots)])
         followers = {node: vote for node, vote in self.votes.items() if vote.promise == promise}
         self._set_own(replace(before, promise=promise))
+        # As the proposer, choose the value once a quorum has promised.
         if promise.proposer == self.me and promise.round and self._is_quorum(followers):
             self._accept_own(promise, followers)
+        # As an acceptor, copy the proposer's value from any vote that has it.
         self._accept_same(promise)
         return self.votes[self.me] != before
 
@@ -149,6 +154,7 @@ class Elector:
         """The chosen peers, sorted; None while there is no choice."""
         if self.voters is not ALL_PEERS:
             return self._own_consensus()
+        # Group the accepted values by their origin. If several origins have a quorum, take the lowest.
         acceptors: dict[Proposal, set[NodeId]] = {}
         values: dict[Proposal, tuple[PeerName, ...]] = {}
         for node, vote in self.votes.items():
@@ -164,7 +170,8 @@ class Elector:
         Only the proposer decides, because only it knows whose votes it needs.
         """
         own = self.votes.get(self.me, NO_VOTE)
-        may_decide = own.accepted.proposer == self.me or self.quorum <= 1  # or it needs no other vote
+        needs_no_other_vote = self.quorum <= 1
+        may_decide = own.accepted.proposer == self.me or needs_no_other_vote
         if not own.accepted.round or not may_decide:
             return None
         return tuple(sorted(set(own.value))) if self._is_quorum(self._acceptors(own.accepted)) else None
@@ -196,7 +203,7 @@ class Elector:
     def _accept_own(self, promise: Proposal, followers: Mapping[NodeId, Vote]) -> None:
         """Phase one is complete: accept what the followers accepted last, or propose all known peers."""
         last = max(followers.values(), key=lambda vote: vote.accepted)
-        if last.accepted.round:
+        if last.accepted.round:  # that value may be chosen already, so it must not change
             self._set_own(Vote(promise, accepted=promise, value=last.value, origin=last.origin))
         else:
             self._set_own(Vote(promise, accepted=promise, value=tuple(sorted(self.peers)), origin=promise))

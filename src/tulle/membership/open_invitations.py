@@ -14,6 +14,14 @@ A token stops working in one of these ways:
 Clocks may differ, so each host times a token itself: ``update`` stores when the offer arrived, and counts the
 token's lifetime from then. An offer can arrive late, for example after an outage. It then expires at most
 ``TOLERANCE`` after the expiry time that its creator has signed.
+
+So a token has three times:
+
+    offer.end       the creator's signed expiry time, by the creator's wall clock
+    _received_at    the start of the lifetime here, by the wall clock; it is stored, and outlasts a restart
+    _expires_at     the end of that lifetime, by the monotonic clock; it is computed once in each run
+
+``public`` and a parameter ``invitation`` are a token's public key, and ``key`` is a host key.
 """
 
 import math
@@ -76,8 +84,9 @@ class OpenInvitations:
         """
         self._now = -math.inf
         self.just_made: set[StatementId] = set()
-        """Join tokens that arrived right after they were created. Their lifetime starts now, whatever the
-        clocks say."""
+        """The offers that were created a moment ago: by ``invite``, or by a host whose broadcast has just
+        arrived (``MembersChannel.merge`` adds those). At the next ``update``, they get their full lifetime,
+        whatever the clocks say."""
 
     def invite(
         self, name: PeerName, seconds: int, now: Instant, reusable: bool, lease: int = 0
@@ -86,10 +95,12 @@ class OpenInvitations:
         store = self._store
         invitation = Invitation(name, store.own.public, store.rng.randbytes(SECRET_SIZE), bool(lease))
         open_until = self._own_expiry_by_slot(now)
+        # The prefix keeps the slots of the two kinds apart.
         kind, prefix = (EPHEMERAL_INVITATION, b"e") if lease else (INVITATION, b"")
         slots = [prefix + bytes([number]) for number in range(MAX_NUMBER)]
         slot = min(slots, key=lambda slot: open_until.get(slot, -math.inf))  # free, or the first to expire
         # The offer lists the revocations that this host knows, so that a later revocation voids the token.
+        # ``knew`` has their IDs, and ``after`` the revoked hosts, which is the older form of that list.
         sets, end = store.view.sets, int(now.wall) + seconds
         offer = Offer(
             public=invitation.proof.public,
@@ -166,7 +177,8 @@ class OpenInvitations:
             and offer.public not in cancelled
             and (offer.reusable or users[offer.public] <= {key})  # unused, or used only by this key
             and statement.signer in view.present  # its creator is still a member
-            and view.sets.is_informed(known_revocations(offer))  # a revoked host may know older join tokens
+            # Its creator knew of all valid revocations, because a revoked host may know older join tokens.
+            and view.sets.is_informed(known_revocations(offer))
         ]
 
     def _has_expired(self, offer: Offer, mono: float) -> bool:
@@ -186,14 +198,14 @@ class OpenInvitations:
         for public in self._received_at.keys() - offers.keys():
             del self._received_at[public]
             self._store.events.append(received_record(public, None))
-        ends = {}
+        expires_at = {}
         for public, (statement_id, offer) in offers.items():
             if public not in self._received_at:
                 self._received_at[public] = self._start_of_lifetime(statement_id, offer, now)
                 self._store.events.append(received_record(public, self._received_at[public]))
             left = offer.seconds - max(now.wall - self._received_at[public], 0.0)
-            ends[public] = self._expires_at.get(public, now.mono + left)
-        self._expires_at = ends
+            expires_at[public] = self._expires_at.get(public, now.mono + left)  # a deadline never moves
+        self._expires_at = expires_at
         self.just_made.clear()
 
     def _start_of_lifetime(self, statement_id: StatementId, offer: Offer, now: Instant) -> float:
@@ -238,7 +250,8 @@ class OpenInvitations:
         revocation has voided all older tokens.
         """
         members = self._store.sets.members
-        return [pair for pair in contents(self._store.statements, kind, content) if pair[0].signer in members]
+        of_kind = contents(self._store.statements, kind, content)
+        return [(statement, body) for statement, body in of_kind if statement.signer in members]
 
     def _withdraw(self, tokens: set[bytes]) -> None:
         """Withdraw each of these tokens that this host has created."""

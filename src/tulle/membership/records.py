@@ -5,8 +5,11 @@ A record is (kind, key, value), and the event ``Save`` writes one. There are fou
 
 - ``STATEMENT``: a signed statement. The record's key is the statement's ID.
 - ``PASSWORD_KEY``: the key that decrypts a gossiped password.
-- ``RECEIVED``: when a join token arrived. A parameter ``invitation`` is the token's public key.
+- ``RECEIVED``: when a join token arrived. The record's key is the token's public key.
 - ``JOINED``: when a host joined, and some single values.
+
+A parameter ``invitation`` is a join token's public key. The functions ``restored_*`` read what an earlier run
+has saved.
 """
 
 import re
@@ -31,6 +34,7 @@ _MAX_WORD_LENGTH = 9
 because a later version may have stored a new word.
 """
 _REVOCATION_KEY = re.compile(rf"{REVOCATION}/([0-9a-f]{{64}})/([0-9a-f]{{64}})")
+"""The key of a revocation's record: the statement's kind, the revoker's host key, and the revoked key."""
 
 
 FOLLOWING = Save(JOINED, "following", b"")
@@ -79,7 +83,7 @@ def is_valid_joined(record: tuple[str, str, bytes]) -> bool:
     """
     _, key, value = record
     is_single_value = len(key) <= _MAX_WORD_LENGTH
-    return is_single_value or any(restored_joined([(key, value)]))
+    return is_single_value or any(restored_joined([(key, value)]))  # that yields nothing for an invalid time
 
 
 def restored_statements(records: Iterable[tuple[str, str, bytes]]) -> Iterator[Statement]:
@@ -94,17 +98,19 @@ def restored_statements(records: Iterable[tuple[str, str, bytes]]) -> Iterator[S
 
 def restored_password_keys(records: Iterable[tuple[str, str, bytes]]) -> Iterator[tuple[bytes, bytes]]:
     """The stored keys of passwords, as (the password's ID, its key)."""
-    for kind, ident, key in records:
-        if kind == PASSWORD_KEY and len(key) == KEY_SIZE and len(ident) == 2 * IDENT_SIZE:
-            yield bytes.fromhex(ident), key
+    for kind, hex_id, password_key in records:
+        if kind == PASSWORD_KEY and len(password_key) == KEY_SIZE and len(hex_id) == 2 * IDENT_SIZE:
+            yield bytes.fromhex(hex_id), password_key
 
 
 def was_encrypted(records: Iterable[tuple[str, str, bytes]]) -> bool:
     """Whether this host was in an encrypted cluster in an earlier run, and needs no password at launch."""
     saved = list(records)
-    followed = any((kind, key) == (FOLLOWING.kind, FOLLOWING.key) for kind, key, _ in saved)
     # Decided by the record keys alone, so that a damaged value cannot turn encryption off.
-    return followed or any(kind == STATEMENT and key.startswith(f"{PASSWORD}/") for kind, key, _ in saved)
+    if any((kind, key) == (FOLLOWING.kind, FOLLOWING.key) for kind, key, _ in saved):
+        return True
+    # Otherwise, there must be a statement with a gossiped password.
+    return any(kind == STATEMENT and key.startswith(f"{PASSWORD}/") for kind, key, _ in saved)
 
 
 def stored_revocations(records: Iterable[tuple[str, str, bytes]]) -> Iterator[StatementId]:

@@ -60,6 +60,7 @@ class SeniorityExchange:
         """Respond to a request, or accept the response of the host that was asked."""
         store = self._store
         seniority, own = store.seniority, store.own
+        # A reply's slot is the key of the host that has asked, so no other host accepts that reply.
         if isinstance(message, requests.SeniorityRequest):
             is_known = message.key in store.view.present or self._ephemeral(message.key) is not None
             if is_known and seniority.is_final(store.now.wall):
@@ -76,12 +77,14 @@ class SeniorityExchange:
         """The keys of the hosts that may be asked, in order of preference.
 
         An ephemeral host asks its sponsors. A permanent host asks the hosts that it has admitted itself, the
-        earliest first. These have proved the password too.
+        earliest first. These have proved the password too. Even a new host has such admissions: both ends of
+        a handshake admit each other, and a host with a join token admits the token's creator.
         """
         store, own = self._store, self._store.own.public
         if (ephemeral := self._ephemeral(own)) is not None:
             return sorted(ephemeral.sponsors & store.view.present)
         admissions = contents(store.statements, ADMISSION, Admission)
+        # An admission's slot is the admitted host's key.
         admitted_at = {signed.slot: admission.at for signed, admission in admissions if signed.signer == own}
         return sorted(admitted_at, key=lambda key: (admitted_at[key], key))
 
@@ -90,5 +93,5 @@ class SeniorityExchange:
 
     def _supports_request(self, key: bytes) -> bool:
         """Whether a host replies to the request. Only the versions that publish their join time do."""
-        host = self._store.view.descriptions.get(key)
-        return host is not None and JOINED_VALUE in host.values
+        description = self._store.view.descriptions.get(key)  # what that host has published about itself
+        return description is not None and JOINED_VALUE in description.values

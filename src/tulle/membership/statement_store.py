@@ -9,6 +9,12 @@ A statement's ``slot`` is what it is about, such as the admitted key. Only the l
 ``StatementId`` is kept. The type ``Keys`` is gossip's name for a set of such IDs, and has nothing to do with
 host keys.
 
+Three sets of host keys follow from the statements, each inside the one before:
+
+    sets.known     the keys that were admitted at some time; they may store statements
+    sets.members   the known keys that are neither revoked nor excluded by a revocation
+    view.present   the members that have neither left nor been removed
+
 A received statement takes three steps:
 
 1. ``receive`` holds it in ``_early`` until its signer is admitted.
@@ -92,7 +98,7 @@ class StatementStore:
         """The last computed ``sets.known``. New admissions only add to it, so ``receive`` can use it without
         computing the members again."""
         if self._statements.all:
-            self.seniority.begin_with(self.view.present)
+            self.seniority.begin_with(self.view.present)  # if no join times are stored, these are founders
             self.changed(sets=True)
 
     def __len__(self) -> int:
@@ -144,9 +150,10 @@ class StatementStore:
         signers = {statement.signer for statement in waiting}
         # A large state arrives in many messages. Computing all members for each would take quadratic time.
         admitted = self._admitted if signers <= self._admitted else self.sets.known
-        may_sign = {self.seniority.owner, *(signers & admitted)}
+        may_sign = {self.seniority.owner, *(signers & admitted)}  # the operator's owner key is not a host's
         batch: list[Statement] = []
-        # An admission can add further signers, so repeat until no statement leaves ``waiting``.
+        # Each pass stores what it can, and puts the rest back into ``waiting``. An admission can add further
+        # signers, so repeat until a pass puts its whole batch back.
         while len(batch) != len(waiting):
             batch, waiting = waiting, []
             for statement in batch:
@@ -205,6 +212,7 @@ class StatementStore:
         """
         sets, stored, key = self._sets, self._statements, statement.slot
         is_new_admission = statement.kind == ADMISSION and statement.id not in stored.all
+        # After a revocation, an admitted key may be excluded.
         if sets is None or not is_new_admission or self.of(REVOCATION):
             return None
         if key in sets.known:
@@ -250,7 +258,7 @@ class StatementStore:
         for statement in self.of(PASSWORD):
             if self._is_old_password(statement):
                 self._drop(statement.id)
-        gone = self.sets.members - self.view.present
+        gone = self.sets.members - self.view.present  # they have left, or were removed
         removals = [statement for statement in self.of(REMOVAL) if statement.slot in gone]
         forget_at = {  # for a removal's id, ``joined`` is the time at which it arrived here
             removal.slot: self.seniority.joined(action_id(removal.id)) + DAY for removal in removals
@@ -280,7 +288,8 @@ class StatementStore:
         seniority = self.seniority
         view = self.view
         # Seniority only decides between revocations, and between keys that have the same peer ID.
-        has_conflicts = bool(self.of(REVOCATION)) or len(view.keys) < len(view.present)
+        may_share_peer_id = len(view.keys) < len(view.present)  # ``view.keys`` has one key for each peer ID
+        has_conflicts = bool(self.of(REVOCATION)) or may_share_peer_id
         has_changed = seniority.learn(view.descriptions, view.sets.members, self.now)
         if has_changed and has_conflicts:
             self.changed(sets=True)

@@ -63,7 +63,8 @@ class Load:
         elapsed, self._sampled_at = now - self._sampled_at, now
         decayed_peak = self._peak_delay * 0.5 ** (elapsed / _PEAK_HALF_LIFE)
         self._peak_delay = max(decayed_peak, min(delay, _MAX_PEAK))
-        # One sample at most doubles the average, because a pause of the whole machine is no overload.
+        # A single pause of the whole machine is not an overload. So cap the delay: even with the largest
+        # weight, it then adds no more than the present average, or ``_HARMLESS_DELAY`` if that is more.
         plausible = min(delay, max(self.average_delay, _HARMLESS_DELAY) / _MAX_WEIGHT)
         weight = min(elapsed / _AVERAGE_SECONDS, _MAX_WEIGHT)
         self.average_delay += weight * (plausible - self.average_delay)

@@ -66,19 +66,22 @@ class HostStates:
         self.failed: frozenset[PeerName] = frozenset()  # all hosts in ``states`` that are not ``reachable``
 
     def update(self, evidence: Evidence) -> list[Log]:
-        """Compute all states again. Returns a log line for each transition, except for hosts that join."""
+        """Compute all states again. Returns a log line for each transition, except for hosts that join.
+
+        A host that is no longer ``known`` can get a last transition, and is then dropped from ``states``.
+        """
         if evidence == self._evidence:
             return []
         self._evidence = evidence
         states: dict[PeerName, HostState] = {}
         transitions = []
         for hosts, state, reason in self._rules(evidence):
-            for host in sorted(hosts - states.keys()):
+            for host in sorted(hosts - states.keys()):  # those to which no earlier rule has applied
                 states[host] = state
                 before = self.states.get(host)
                 if before is state:
                     continue
-                if host in evidence.connected or before is None:
+                if host in evidence.connected or before is None:  # otherwise keep the name: see ``_labels``
                     self._labels[host] = self._label(host)
                 transitions += self._record_transition(host, before, state, reason)
         self.states = {host: state for host, state in states.items() if host in evidence.known}
@@ -91,7 +94,7 @@ class HostStates:
         self, host: PeerName, before: HostState | None, state: HostState, reason: str
     ) -> list[Log]:
         """Update ``_failed_earlier``, and return the transition's log line. A joining host gets no line."""
-        if host in self._failed_earlier:
+        if host in self._failed_earlier:  # it may have been dropped from ``states``, but it is not joining
             before = HostState.FAILED
         is_joining = before in (None, HostState.CONNECTING) or state is HostState.CONNECTING
         if is_joining or before is state:
@@ -104,9 +107,14 @@ class HostStates:
         return [Log("info", f"host {self._labels[host]}: {before} -> {state}: {reason}")]
 
     def _rules(self, evidence: Evidence) -> list[tuple[Set[PeerName], HostState, str]]:
-        """Each rule is (hosts, their state, the reason for the log). A host's first rule applies."""
+        """Each rule is (hosts, their state, the reason for the log). A host's first rule applies.
+
+        So a rule's set means "and none of the above". For example, the last rule gets only the hosts that
+        were reachable at the previous update, and are no longer ``known``.
+        """
         once_reached = {host for host, state in self.states.items() if state is not HostState.CONNECTING}
         kernel_only = evidence.answered - evidence.connected
+        # A host that has failed does not become SUSPECT, and so reachable, only because it gets echoes again.
         still_failed = (evidence.probed - evidence.answered - evidence.routed) & self._failed_earlier.keys()
         return [
             (evidence.removed & (evidence.known | once_reached), HostState.LEFT, "it is no longer a member"),

@@ -3,6 +3,9 @@
 Files are written only for engines that are installed, or for CNI if a user asks for it. The module
 ``plugins`` calls ``update`` every minute, because an engine may be installed later. The plugins connect to
 the default control socket, so a daemon with another socket installs nothing.
+
+An isolated network is *offered* to an engine by a file with its configuration. If the engine has a local
+network with the same name, the isolated network is offered under another name.
 """
 
 import re
@@ -39,6 +42,7 @@ class InstalledFiles:
         self._cni = CniFiles(self._files, name, cni, has_pods)
         self._podman = PodmanFiles(self._files, name)
         self.removed_by_user = self._podman.removed_by_user
+        """Returns the isolated networks that a user has removed from Podman since the last ``update``."""
         self._unwritable: dict[Path, str | None] = {}  # directories, each with its error message
         self._program = compiled("plugin")
         """The plugin's executable; None if there is none for this CPU architecture."""
@@ -55,11 +59,12 @@ class InstalledFiles:
         found: dict[str, str] = {}
         if self._program is None:
             return {_CNI: "there is no plugin for this kind of machine"} if self._cni.is_wanted else found
+        # Podman needs CNI if it has no netavark, or a netavark that is too old to call plugins.
         podman_needs_cni = self._podman.exists and not self._podman.calls_plugins
         if (podman_needs_cni or self._cni.has_engine) and not self._cni.has_networks:
             engines = "containerd, nerdctl, Nomad and Podman 4"
             found[_CNI] = f"off; `tulle set --cni` turns it on, for {engines}"
-        elif lacking := self._cni.lacking:
+        elif lacking := self._cni.lacking:  # the plugin directories without tulle's plugin
             found[_CNI] = f"the plugin is missing in {lacking[0]}; `systemctl restart tulle` installs it"
         if podman_needs_cni and not self._podman.uses_cni:
             setting = 'write network_backend = "cni" under [network] in /etc/containers/containers.conf'
@@ -99,18 +104,23 @@ class InstalledFiles:
             )
             for name, option, advice in self._podman.ignored()
         ]
+        renamed = [  # the engine, the network's name in the cluster, and its name here
+            (engine, network.name, here)
+            for engine, offered in {_CNI: self._cni.offered, _PODMAN: self._podman.offered}.items()
+            for here, network in offered.items()
+            if network.name != here
+        ]
         return found + [
             Problem(
                 Code.NETWORK_RENAMED,
                 f"{engine} here has a network {name} of its own, so the {name} of all hosts is called {here}",
             )
-            for engine, offered in {_CNI: self._cni.offered, _PODMAN: self._podman.offered}.items()
-            for here, network in offered.items()
-            if (name := network.name) != here
+            for engine, name, here in renamed
         ]
 
     @property
     def _unreadable(self) -> dict[Path, str]:
+        """The network files that the last update could not use and left unchanged, each with the reason."""
         return self._cni.unreadable | self._podman.unreadable
 
     def offered(self) -> dict[str, str]:
@@ -138,7 +148,8 @@ class InstalledFiles:
             self._unwritable = {path.parent: error.strerror for path, error in self._files.errors.items()}
 
     def remove(self) -> None:
-        self._cni.remove(self._podman.is_packaged)
+        """Remove the networks and the plugins, except the plugins of tulle's distribution package."""
+        self._cni.remove(self._podman.is_packaged)  # Podman's plugin shows whether that package is installed
         self._podman.remove()
 
     def changes(self) -> list[int]:

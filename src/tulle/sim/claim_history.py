@@ -5,6 +5,14 @@ hosts could have heard of that.
 
 A *claim* is the gossiped record of which host has a volume's data. A ``Copy`` is one host's volume of that
 name. A service *serves* while its container runs and is not cut off.
+
+``SERVICES`` has the volumes of each service; ``name`` is always a volume's name. After each step, every
+*group* of hosts that reach each other gossips until its claims stop changing, and is then checked:
+
+- ``ONE_COPY``: only one host of the group writes to a volume, and none uses a rival of a ``_current`` copy.
+- ``NO_OUTDATED_COPY``: no host uses a copy of which it has heard that it is ``_outdated``, or a replacement
+  for the current copy of a removed host.
+- ``OWNER_STARTS``: a host in ``_owners`` neither refuses nor cuts off its service.
 """
 
 from dataclasses import dataclass, field
@@ -34,6 +42,8 @@ _WEIGHTS = {
     "remove": 1,
     "repair": 5,
 }
+"""How likely each kind of step is. "restore" puts files into a service's volumes, as from a backup. "remove"
+removes a host from the cluster. "repair" undoes a host's power loss, partition or removal."""
 
 
 @dataclass
@@ -102,7 +112,7 @@ class ClaimHistory:
                 host.is_on = False
             case "partition":
                 self._isolated.add(host.id)
-            case "remove" if len(self._groups()[0]) == HOSTS:
+            case "remove" if len(self._groups()[0]) == HOSTS:  # only while all hosts are connected
                 self._remove(host)
             case "repair":
                 host.is_on = True  # its containers start by their restart policy, without a check
@@ -120,6 +130,8 @@ class ClaimHistory:
             raise Promise.OWNER_STARTS.broken(f"{host} refuses {service}")
 
     def _claim(self, host: ClaimHost, service: str) -> None:
+        """A user moves a service to this host. If the service writes to a single volume, another host's
+        current copy of it is outdated from now on. At first, only this host has heard of that."""
         replaced = [copy for copy, fact in self._current.items() if fact.name in _written(service)]
         if len(_written(service)) == 1:
             for copy in replaced:
@@ -135,14 +147,16 @@ class ClaimHistory:
         """A user has decided about a service's volumes, so they may be anywhere."""
         names = _written(service)
         self._current = {copy: fact for copy, fact in self._current.items() if fact.name not in names}
-        self._owners = {name: host for name, host in self._owners.items() if not _written(name) <= names}
+        # A service keeps its owner only if it also writes to another volume.
+        self._owners = {other: host for other, host in self._owners.items() if not _written(other) <= names}
 
     def _forget_deleted(self) -> None:
+        """A deleted copy is no longer current, and its host no longer owns the services that wrote to it."""
         self._current = {
             copy: fact for copy, fact in self._current.items() if fact.host.disk.get(fact.name) is copy
         }
         self._owners = {
-            name: host for name, host in self._owners.items() if _written(name) <= host.disk.keys()
+            service: host for service, host in self._owners.items() if _written(service) <= host.disk.keys()
         }
 
     def _remove(self, removed: ClaimHost) -> None:
@@ -150,7 +164,8 @@ class ClaimHistory:
         self._removed.add(removed.id)
         others = [host for host in self.hosts if host is not removed]
         self._rng.choice(others).channel.erase(removed.id)
-        self._owners = {name: host for name, host in self._owners.items() if host is not removed}
+        self._owners = {service: host for service, host in self._owners.items() if host is not removed}
+        # The removed host's copies stay current only if the project has also run on another host.
         if not any(container.has_run for host in others for container in host.containers.values()):
             self._current = {copy: fact for copy, fact in self._current.items() if fact.host is not removed}
 
@@ -183,7 +198,8 @@ class ClaimHistory:
         for fact in self._outdated.values():
             if fact.heard & ids:  # gossip tells the whole group what one of its hosts has heard
                 fact.heard |= ids
-        users: dict[str, set[PeerName]] = {}  # by volume, the hosts that write to it
+        are_all_connected = len(group) == HOSTS
+        writers_of: dict[str, set[PeerName]] = {}  # by volume, the hosts that write to it
         for host in group:
             serving = host.serving()
             for service, container in host.containers.items():
@@ -192,18 +208,19 @@ class ClaimHistory:
             for service in serving:
                 for name in _written(service):
                     host.disk[name].has_files = True
-                if len(SERVICES[service]) == 1:  # otherwise a volume may be a further mount of an owner
+                # Skip services with several volumes: the owner of one volume may also mount the others.
+                if len(SERVICES[service]) == 1:
                     (name,) = SERVICES[service]
                     self._check_use(host, service, name)
-                    writers = users.setdefault(name, set())
+                    writers = writers_of.setdefault(name, set())
                     if _written(service):
                         writers.add(host.id)
-                if len(group) == HOSTS and _written(service):
+                if are_all_connected and _written(service):
                     self._owners[service] = host
-        for name, hosts in users.items():
+        for name, hosts in writers_of.items():
             if len(hosts) > 1:
                 raise Promise.ONE_COPY.broken(f"{name} is in use on {sorted(hosts)}")
-            if hosts and len(group) == HOSTS:
+            if hosts and are_all_connected:
                 self._note_current(next(host for host in group if host.id in hosts), name)
 
     def _check_use(self, host: ClaimHost, service: str, name: str) -> None:
@@ -216,13 +233,15 @@ class ClaimHistory:
                 raise promise.broken(f"{service} on {host} uses {name}, whose data is on {fact.host}")
 
     def _note_current(self, owner: ClaimHost, name: str) -> None:
+        """The owner's copy has served while all hosts were connected. If another host runs a writer of this
+        volume too, that host's copy has lost, and all hosts have heard of that."""
         self._current[owner.disk[name]] = _Fact(owner, name)
         for host in self.hosts:
             has_lost = any(
                 each.runs and _written(service) == {name} for service, each in host.containers.items()
             )
             if host is not owner and has_lost:
-                self._outdated[host.disk[name]] = _Fact(host, name, {each.id for each in self.hosts})
+                self._outdated[host.disk[name]] = _Fact(host, name, heard={each.id for each in self.hosts})
 
 
 def _written(service: str) -> set[str]:

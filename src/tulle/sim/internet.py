@@ -4,7 +4,9 @@ A host without NAT is reachable at its own address. A host behind NAT is reachab
 from its site. From outside, only the datagrams that its router forwards reach it: no TCP connections, and no
 plain VXLAN.
 
-Sites may use the same private subnet, so the simulator appends ``@SITE`` to addresses behind NAT.
+Sites may use the same private subnet, so the simulator appends ``@SITE`` to addresses behind NAT. When a
+datagram is sent, ``locate`` adds that suffix to its target, and ``without_site`` removes it from the source
+that the receiver sees.
 """
 
 from dataclasses import dataclass
@@ -20,7 +22,7 @@ from tulle.sim.nat import Nat
 from tulle.sim.packets import ETHERNET_HEADER, UDP_HEADERS, Overhead, Packet
 from tulle.sim.paths import Paths
 
-_HASHED_ARRIVAL = Struct(">dQI")
+_HASHED_ARRIVAL = Struct(">dQI")  # the time, the datagram's index, and a checksum of its message
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,7 +55,8 @@ class Internet:
     """Delivers datagrams to hosts' sockets, through the NAT routers and over the simulated ``paths``.
 
     Hosts are identified by their own IP addresses. Each arrival is added to the hash that the constructor
-    gets as ``trace``, which shows whether two runs differ. ``overhead`` counts the traffic of each host.
+    gets as ``trace``, which shows whether two runs differ; the method ``trace`` is unrelated. ``overhead``
+    counts the traffic of each host.
     """
 
     def __init__(self, clock: Clock, paths: Paths, trace: blake2b) -> None:
@@ -100,7 +103,7 @@ class Internet:
         return self._router_by_host.get(ip)
 
     def direct(self, first: str, other: str) -> bool:
-        """Whether there is no router between two hosts."""
+        """Whether there is no NAT between two hosts: both are behind the same router, or behind none."""
         return self._router_by_host.get(first) is self._router_by_host.get(other)
 
     def may_dial(self, first: str, other: str) -> bool:
@@ -156,6 +159,7 @@ class Internet:
         return self.may_dial(source, target)
 
     def _share_router(self, source: str, target: str) -> bool:
+        """Whether ``target`` is a host behind the source's router, so that no address is translated."""
         return target in self._router_by_host and self.direct(source, target)
 
     def _arrive(self, origin: str, seen_as: UdpAddress, target: UdpAddress, datagram: Datagram) -> None:

@@ -1,8 +1,15 @@
 """The commands ``project ls``, ``claim`` and ``release``, which show and change Compose projects' claims.
 
 A claim says which host owns a service's data, which project owns a published port, or which host uses a
-generic project name such as "app". ``features/claims/commands.py`` explains the fields of the responses. This
-module also has the warnings about data for the commands that remove a host.
+generic project name such as "app". This module also has the warnings about data for the commands that remove
+a host.
+
+In the daemon's responses, a claim is a ``ClaimReport`` (``features/claims/commands.py``). Its fields include:
+
+- ``service``: "" unless the claim is on data.
+- ``detail``: the data's mounts, the port, or the project's directory.
+- ``lost``: the claim's host has left the cluster with the data.
+- ``needed``: this host has the data, and other hosts have the project.
 """
 
 import sys
@@ -104,6 +111,7 @@ def _claims_with(flag: str, client: Client) -> list[dict[str, Any]]:
 
 
 def _warning(claim: dict[str, Any]) -> str:
+    """The start of a warning, which the caller continues with a verb."""
     return f"warning: the data of {claim['service']} of {claim['project']} ({claim['detail']})"
 
 
@@ -115,6 +123,7 @@ def _remedies(claim: dict[str, Any]) -> str:
 
 
 def _subject(claim: dict[str, Any]) -> str:
+    """The arguments PROJECT SERVICE for a command line."""
     return f"{shell_word(claim['project'])} {shell_word(claim['service'])}"
 
 
@@ -163,6 +172,7 @@ def claim(
         inform(f"{project} owns port {', '.join(ports)}")
     if not services and not ports:
         inform(f"{project} can start here")
+    # ``previous`` has the claims that this command has ended. ``readers`` mount the data that has moved.
     for loser in sorted({each["project"] for each in result["previous"] if each["kind"] == "port"}):
         inform(f"{loser or 'the present container'} keeps serving until {project} has a ready backend")
     for previous in (each for each in result["previous"] if each["kind"] != "port"):
@@ -182,7 +192,8 @@ def _confirm_empty_start(preview: dict[str, Any]) -> None:
 
     Raises UserError if the user declines.
     """
-    losers = [each for each in preview["previous"] if each["service"] in preview["empty"]]
+    without_files_here = preview["empty"]  # only services that run elsewhere
+    losers = [each for each in preview["previous"] if each["service"] in without_files_here]
     for loser in losers:
         note(f"{loser['service']} runs on {loser['host']} ({loser['detail']}), and has no files here")
     if losers and not click.confirm("cut it off, and continue with empty data?", err=True):

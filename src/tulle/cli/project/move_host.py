@@ -29,7 +29,21 @@ class MoveHost:
     """The steps of a move on the source or on the target. ``move_steps.Move`` calls them in their order.
 
     Call ``enter`` first, and then ``survey_source`` or ``survey_target``, which find the *items*: the volumes
-    and directories to copy. All methods raise UserError or OSError.
+    and directories to copy. After the checks, a move without interruptions calls mainly these methods, from
+    top to bottom. The repeated stamps show whether the source's data was used meanwhile.
+
+        source                              target
+                                            prepare
+        stop, stamp, check_stopped
+        send, digests                       receive, staged_digests
+                                            install, stamp
+        write_journal, stamp
+                                            claim
+        stamp, write_journal
+                                            start
+        remove_containers
+
+    All methods raise UserError or OSError.
     """
 
     def __init__(self, client: Client, state_dir: str) -> None:
@@ -37,7 +51,7 @@ class MoveHost:
         self._project = self._service = ""
         self._location = Location(project="", directory="")
         self._items: list[Item] = []
-        self._services: list[str] = []
+        self._services: list[str] = []  # all that move together, including ``_service``
         self._paths: list[str] = []
         """Where this host has each item."""
         self._staged: list[str] = []
@@ -64,7 +78,7 @@ class MoveHost:
         return group
 
     def group(self) -> Group:
-        """Ask the daemon for this host's containers that move with the service, and for the owners."""
+        """Ask the daemon for this host's containers that move with the service, and who owns their data."""
         response = self._client.get("services", "group", project=self._project, service=self._service)
         return msgspec.json.decode(response, type=Group)
 
@@ -82,6 +96,7 @@ class MoveHost:
         return target
 
     def _use(self, location: Location, source: Source) -> None:
+        """Remember what moves from the ``source``, and where this host has it: in ``location``."""
         self._location, self._items, self._services = location, source.items, list(source.services)
         self._paths = move_checks.paths_of(source.items, location)
 
@@ -90,8 +105,8 @@ class MoveHost:
         move_checks.check_destinations(source, self._location, self._paths)
 
     def contents(self, paths: list[str]) -> list[str]:
-        """For each path, which may be relative to the project: a file's checksum, or whether a directory has
-        files. Empty for anything else."""
+        """For each path, a text to compare between the hosts: a file's checksum, "files" for a directory with
+        files, and "" for anything else. The paths may be relative to the project."""
         return [_content(os.path.join(self._location.directory, path)) for path in paths]
 
     def missing(self, paths: list[str]) -> list[str]:
@@ -116,7 +131,10 @@ class MoveHost:
         return [each.id for each in found if each.state.running]
 
     def stop(self) -> None:
-        """Dependents stop first. Compose 2.26's ``stop`` fails if a dependency has moved away before."""
+        """Stop the containers in the reverse order of their starts, so that dependents stop first.
+
+        This does not use Compose, because 2.26's ``stop`` fails if a dependency has moved away before.
+        """
         for container in self.running():
             docker.run("docker", "stop", container)
 
@@ -155,7 +173,8 @@ class MoveHost:
             files = file_tree.stamp(self._paths)
         except FileNotFoundError:  # a file was deleted during the scan
             return ""
-        return f"{files} {max((each.state.started_at for each in users if each.state.has_run), default='')}"
+        last_start = max((each.state.started_at for each in users if each.state.has_run), default="")
+        return f"{files} {last_start}"
 
     def users(self) -> list[str]:
         """The names of the running containers that mount the data."""
@@ -245,6 +264,7 @@ class MoveHost:
         os.close(descriptor)
 
     def _journal_file(self) -> Path:
+        # Named after the group's first service, so the name does not depend on which one the user specified.
         return self._moves / f"{self._project}.{min(self._services)}.json"
 
     def deletions(self) -> list[str]:

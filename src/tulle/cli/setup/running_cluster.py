@@ -1,7 +1,7 @@
 """Compares what ``init`` or ``join`` asks for with the cluster that the running daemon is already in.
 
-``report`` is the daemon's status report as JSON. ``shared`` has the command's options, by field; None means
-not given.
+``report`` is the daemon's status report as JSON. In it, "Router" describes this host and its mesh, and a
+"Name" is a peer ID. ``shared`` has the command's options, by field; None means not given.
 """
 
 import shlex
@@ -24,6 +24,7 @@ def differing_options(report: Mapping[str, Any], shared: Mapping[str, str | None
     """The given options that have another value in the daemon's report, as words of a command line."""
     from tulle.config.options import is_same
 
+    # A value that is taken from ``shared`` never differs. So the DNS domain is ignored while DNS is off.
     running = {
         "port": str(report["Router"]["Port"]),
         "trusted_subnets": report["Router"]["TrustedSubnets"],
@@ -31,7 +32,7 @@ def differing_options(report: Mapping[str, Any], shared: Mapping[str, str | None
         "dns_domain": report["DNS"]["Domain"] if report["DNS"] else shared.get("dns_domain"),
         "container_ipv6": report.get("ContainerIPv6"),
         "mtu": str(report.get("MTU", "")),
-        "ipalloc_init": shared.get("ipalloc_init"),  # never differs: it concerns only new hosts
+        "ipalloc_init": shared.get("ipalloc_init"),  # it concerns only new hosts
     }
     given = {field: value for field, value in shared.items() if value is not None}
     return option_words(
@@ -52,6 +53,7 @@ def is_in_cluster_of(session: Session, peers: tuple[str, ...]) -> bool:
         return False
     if any(is_connected_to(session.client, peer) for peer in peers):
         return True
+    # No peer is connected. That must be because the peers are down, and not because this host is refused.
     if any(refusal_by(session.client, peer) for peer in peers):
         return False
     report = session.client.get_json("report")
@@ -69,11 +71,12 @@ def is_any_configured(report: Mapping[str, Any], peers: tuple[str, ...]) -> bool
 
 
 def own_states(report: Mapping[str, Any]) -> set[str]:
-    """The membership state of each key that this host has had."""
+    """The membership state of each key that this host has had. ``report/schema.py`` explains the states."""
     return {member["State"] for member in report["Members"] if member["Name"] == report["Router"]["Name"]}
 
 
 def is_expelled(report: Mapping[str, Any]) -> bool:
+    """Whether all keys of this host were revoked, or excluded by the revocation of another host."""
     states = own_states(report)
     return bool(states) and states <= {"revoked", "excluded"}
 
@@ -85,8 +88,10 @@ def require_same_role(session: Session, password: str | None, invitation: str | 
     report = session.client.get_json("report")
     # An ephemeral host that was removed is no longer among the members. Only its fence identifies it.
     is_fenced = any(problem["Code"] == str(Code.HOST_FENCED) for problem in report.get("Problems", ()))
-    is_ephemeral = is_fenced or bool(own_states(report) & {"ephemeral", "removing"})
-    if is_ephemeral != bool(invitation and parse_invitation(invitation).is_ephemeral):
+    states_of_ephemeral_hosts = {"ephemeral", "removing"}
+    is_ephemeral = is_fenced or bool(own_states(report) & states_of_ephemeral_hosts)
+    has_ephemeral_token = bool(invitation and parse_invitation(invitation).is_ephemeral)
+    if is_ephemeral != has_ephemeral_token:
         raise UserError(f"this host is {'ephemeral' if is_ephemeral else 'permanent'}, and {NEEDS_NEW_HOST}")
 
 

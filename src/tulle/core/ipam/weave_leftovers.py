@@ -36,24 +36,27 @@ class WeaveLeftovers:
         anyway.
         """
         before, self._veths = self._veths, await list_weave_veths()
-        if self._addresses.default_subnet is None:
+        if self._addresses.default_subnet is None:  # IPAM is off
             return
         holders = {HOLDER + veth.name for veth in self._veths}
+        # 1. Stop claiming for the veths that are gone.
         for veth in before:
             if HOLDER + veth.name not in holders:
                 self._addresses.inherited.update(interface.ip for interface in veth.addresses)
                 for claim in self._claims.pop(HOLDER + veth.name, []):
                     claim.cancel()
+        # 2. Claim the addresses of new veths.
         for veth in self._veths:
-            ident = HOLDER + veth.name
-            if ident not in self._claims:
-                self._claims[ident] = [
-                    self._tasks.spawn(self._addresses.claim_and_log(ident, address))
+            holder = HOLDER + veth.name
+            if holder not in self._claims:
+                self._claims[holder] = [
+                    self._tasks.spawn(self._addresses.claim_and_log(holder, address))
                     for address in veth.addresses
                 ]
-        for ident in list(self._addresses.held()):
-            if ident.startswith(HOLDER) and ident not in holders:
-                self._addresses.release(ident, None)
+        # 3. Release all addresses that IPAM holds for missing veths, even if an earlier run claimed them.
+        for holder in list(self._addresses.held()):
+            if holder.startswith(HOLDER) and holder not in holders:
+                self._addresses.release(holder, None)
 
     async def release_if_unused(self, holder: str, interface: IPv4Interface) -> None:
         """Called when a container claims an address of ``holder``: release it if its veth is gone."""

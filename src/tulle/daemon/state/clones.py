@@ -66,6 +66,7 @@ class CloneGuard(Feature):
 
     def __init__(self, core: Core, identity: Identity) -> None:
         self._core, self._identity = core, identity
+        # Whether the records that this run has loaded were written by another machine.
         self._is_first_start_here = made_elsewhere(core.records, this_machine())
         core.runner.subscribe(IsClone, self._stop_if_credible)
 
@@ -107,6 +108,7 @@ class CloneGuard(Feature):
         self._store(moves)
 
     def _store(self, moves: Moves) -> None:
+        """Queue these counts for the state file, without waiting for the disk."""
         for record in moves_records(moves):
             self._core.runner.node.keep(Save(*record))
         self._core.runner.pump_soon()
@@ -114,8 +116,8 @@ class CloneGuard(Feature):
     def _stop_if_credible(self, event: IsClone) -> None:
         """Write ``CLONE_FILE`` and restart, so that ``refuse_clone`` ends the process with the remedy.
 
-        A user may remove the file to declare this machine the real host. For that case, this also stores
-        moves that outrank the other machine. Raises OSError.
+        A user may remove the file to declare this machine the real host. ``event.witness`` is the host that
+        has reported the clone. Raises OSError.
         """
         core, identity = self._core, self._identity
         if not is_credible(event.proof, structs.replace(identity, moves=self._moves())):
@@ -124,7 +126,7 @@ class CloneGuard(Feature):
         log.error("this machine is a copy of a host that still runs, according to %s", event.witness)
         core.ending.set()  # first, so that the daemon stops even if the file cannot be written
         safeguards.write(Path(core.options.state_dir, CLONE_FILE), f"{format_name(identity.name)}\n".encode())
-        self._store(self._moves().overruling())
+        self._store(self._moves().overruling())  # outranks the other machine, if a user removes the file
         core.restart()
 
 
@@ -199,9 +201,9 @@ def renew_if_cloned(options: LaunchOptions, store: Store, records: list[Record],
     store.commit(
         [
             *deletions,
-            remove_key(Path(options.state_dir)),
+            remove_key(Path(options.state_dir)),  # deletes the key file now, and its record in this commit
             name_record(random_name(rng)),
-            machine_record(machine),
+            machine_record(machine),  # this record and the next make the state this machine's
             board_record(),
         ]
     )

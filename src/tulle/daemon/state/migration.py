@@ -48,7 +48,7 @@ def _docker_container(record: Record) -> _DockerContainer:
 
 
 OLD_KINDS = (
-    RecordKind(_DOCKER_CONTAINER, _docker_container, "attach the container again"),
+    RecordKind(_DOCKER_CONTAINER, _docker_container, consequence="attach the container again"),
     RecordKind(_NAMES_AT_STOP, json_of(_NameList), FROM_OTHERS),
     RecordKind(_NAMES_SNAPSHOT, json_of(_NameList), FROM_OTHERS),
     RecordKind(_NAMES_IPV6, json_of(_Ipv6List), FROM_OTHERS),
@@ -70,7 +70,7 @@ def _attachments(records: Sequence[Record]) -> Iterator[Save]:
         yield Save(record.kind, record.key, None)
         if old.addresses:
             yield Attachment(
-                container=Container(AttachmentId(record.key), "", ""),
+                container=Container(AttachmentId(record.key), namespace="", reference=""),
                 engine=DOCKER.name,
                 addresses=old.addresses,
                 chosen=old.chosen,
@@ -92,6 +92,7 @@ def _host_names(records: Sequence[Record]) -> Iterator[Save]:
     """
     lists = []  # for each old list: when it was saved, its kind, and its rows
     ipv6 = {}
+    # 1. Read the old records, and delete them: a ``Save`` with the value None deletes a record.
     for kind, key, value in records:
         if kind == _NAMES_IPV6:
             ipv6 = dict(msgspec.json.decode(value, type=_Ipv6List))
@@ -103,12 +104,13 @@ def _host_names(records: Sequence[Record]) -> Iterator[Save]:
         yield Save(kind, key, None)
     if not lists:
         return
+    # 2. Replace today's records, one for each host, by the rows of the latest list.
     yield from (Save(kind, key, None) for kind, key, _ in records if kind == snapshot.KIND)
-    time, kind, rows = max(lists)  # the latest
+    time, kind, rows = max(lists)
     names = defaultdict(list)
     for name, peer, container, address, version in rows:
         names[peer].append((name, container, address, version))
-    stopped = time if kind == _NAMES_AT_STOP else None
+    stopped = time if kind == _NAMES_AT_STOP else None  # set only after a clean stop
     for peer in names:
         host = snapshot.SavedHost(names[peer], ipv6.get(peer, frozenset()), stopped)
         yield Save(snapshot.KIND, str(peer), msgspec.json.encode(host))

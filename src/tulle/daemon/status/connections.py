@@ -6,6 +6,9 @@
   path's ``traversal`` records the attempts, and is ``WORKING`` while the path works.
 
 The parameter ``path`` is this host's data path, not a path to a peer.
+
+A row's ``attrs`` describe the transport in use. ``_attributes`` creates them, and each function ``_with_*``
+returns them with further details, or unchanged if these do not apply to the transport.
 """
 
 from collections.abc import Sequence
@@ -59,12 +62,13 @@ def link_report(node: Node, path: DataPath, link: LinkView, now: float) -> Conne
         )
     peer = node.mesh.peers().get(link.peer)
     statuses = node.transports.statuses(link.link, now)
-    in_use = node.transports.chosen(link.link) or ""
-    # The reason says why each transport that would be preferred is not in use.
+    in_use = node.transports.chosen(link.link) or ""  # the transport's name; "" while no transport works
+    # The reason says why each better transport is not in use.
     better = takewhile(lambda name_and_status: name_and_status[0] != in_use, statuses)
     reason = "; ".join(f"{name}: {status.reason}" for name, status in better)
     encrypted = link.encrypted and not link.both_trusted  # within trusted subnets, frames are not encrypted
-    shown_encrypted = encrypted if node.mesh.config.password is not None else None
+    has_password = node.mesh.config.password is not None
+    shown_encrypted = encrypted if has_password else None  # None: the text does not mention encryption
     attrs = _attributes(
         name=in_use,
         status=dict(statuses).get(in_use),
@@ -135,7 +139,9 @@ def _next_attempt(view: TargetView, now: float) -> str:
     reason, seconds = view.reason or "", _retry_in(view, now)
     if view.never:
         return f"{reason}, retry: never"
-    return reason if seconds is None else f"{reason}, retry in {seconds} s".lstrip(", ")
+    if seconds is None:
+        return reason
+    return f"{reason}, retry in {seconds} s".lstrip(", ")  # the reason can be empty
 
 
 def _retry_in(view: TargetView, now: float) -> int | None:
@@ -153,7 +159,7 @@ def _direct_path(node: Node, path: DataPath, view: DirectPathView, now: float) -
     works = traversal.path is Path.WORKING  # otherwise, the frames pass through a relay
     encrypted, retry_at = mesh.config.password is not None, traversal.retry_at
     peer = mesh.peers().get(traversal.peer)
-    short_id = peer.short_id if peer and works else None
+    short_id = peer.short_id if peer and works else None  # None leaves out the fast path and the traffic
     attrs = _attributes(view.transport, view.status, encrypted)
     if view.endpoint is not None:
         attrs = _with_endpoint(
@@ -224,7 +230,7 @@ def _with_endpoint(attrs: ConnectionAttrs, address: str, in_kernel: UdpAddress |
     ``in_kernel`` is the endpoint to which the WireGuard device sends this peer's packets.
     """
     if attrs.name == WireguardTransport.name and in_kernel is not None and in_kernel.ip != address:
-        attrs, address = structs.replace(attrs, endpoint=format_address(in_kernel)), in_kernel.ip
+        return _with_path_mtu(structs.replace(attrs, endpoint=format_address(in_kernel)), in_kernel.ip)
     return _with_path_mtu(attrs, address)
 
 
@@ -247,7 +253,7 @@ def _with_fast_path(attrs: ConnectionAttrs, path: DataPath, short_id: int | None
     """The attributes with the state of the fast path, if the kernel sends this peer's frames."""
     if short_id is None or not isinstance(path, KernelPath):
         return attrs
-    obstacle = path.fast_path.obstacle(ShortId(short_id))
+    obstacle = path.fast_path.obstacle(ShortId(short_id))  # why the fast path is off; "" if it is on
     if obstacle is None:  # the fast path exists only for VXLAN tunnels
         return attrs
     return structs.replace(attrs, fast_path=obstacle == "", fast_path_reason=obstacle)

@@ -39,8 +39,9 @@ class NativePath:
     it, whatever the source address. Only the two ends know the indexes, so an attacker cannot forge datagrams
     of an unencrypted path without seeing its traffic.
 
-    ``peer`` is the other end, whose short id comes from ``SetPeerNames``. The kernel must know from which
-    neighbour a frame came, even on a path on which we send no frames.
+    ``peer`` is the other end. The kernel needs its short id with each received frame, to know from which
+    neighbour the frame came. ``UsePath`` has a short id only while we send frames on the path, so the short
+    id of ``peer`` is looked up in ``SetPeerNames``.
     """
 
     peer: PeerName

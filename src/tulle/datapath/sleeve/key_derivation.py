@@ -1,8 +1,8 @@
 """Derives the keys and indexes of a sleeve path.
 
 An *index* is a 64-bit number at the start of each datagram that identifies the path and direction. Both ends
-compute keys and indexes from their link's ``conn_uid`` and session key. So the path needs no handshake, and
-is ready at the same time as the link.
+compute keys and indexes from what they share: their link's number ``conn_uid``, and its session key if the
+cluster has a password. So the path needs no handshake, and is ready at the same time as the link.
 """
 
 from tulle import hkdf

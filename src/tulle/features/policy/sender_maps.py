@@ -26,21 +26,31 @@ _BATCH_SIZE = 5000
 
 
 class SenderMaps:
-    """Writes both maps. It also tells the enforcer which senders' DNS records have changed."""
+    """Writes both maps. It also tells the enforcer which senders' DNS records have changed.
+
+    A changed DNS record passes three steps:
+
+    1. The DNS directory adds it to ``_changes``, once ``follow`` has subscribed.
+    2. ``changed_names`` removes its address from ``named``, and puts it into ``_debouncing``.
+    3. After ``DEBOUNCE``, ``reconcile`` adds the address to ``named``, if it still has a name.
+
+    ``node.names`` is None if DNS is off.
+    """
 
     def __init__(self, node: Node, senders: Senders) -> None:
         self._node, self._senders = node, senders
         self._debouncing: dict[int, float] = {}
         """The addresses that wait to become known, each with the time of its last change; oldest first."""
-        self._maps: PolicyMaps | None = None
+        self._maps: PolicyMaps | None = None  # only kept to notice that ``follow`` gets other maps
         self._changes: set[Key] | None = None
         """The changed DNS records, which the directory adds here; None while names are not followed."""
 
     def follow(self, maps: PolicyMaps) -> None:
         """Subscribe to changes of DNS records. All existing addresses become known after ``DEBOUNCE``."""
         names = self._node.names
-        if names is not None and (self._changes is None or maps is not self._maps):
-            self._maps = maps  # a data path that was created again can have empty maps
+        has_new_maps = maps is not self._maps  # a data path that was created again can have empty maps
+        if names is not None and (self._changes is None or has_new_maps):
+            self._maps = maps
             if self._changes is None:
                 self._changes = names.directory.subscribe()
             addresses = [*maps.named, *names.directory.named_addresses()]
@@ -73,9 +83,10 @@ class SenderMaps:
         """Tell the kernel which senders are known by now, and which are hosts. Raises OSError."""
         maps.set_hosts({mac_bytes(bridge_mac(peer)) for peer in self._node.mesh.peers()})
         self.follow(maps)
-        names, limit = self._node.names, time.monotonic() - DEBOUNCE
-        for address, since in list(islice(self._debouncing.items(), _BATCH_SIZE)):
-            if names is None or names.is_learning or since > limit:
+        names, quiet_since = self._node.names, time.monotonic() - DEBOUNCE
+        for address, changed_at in list(islice(self._debouncing.items(), _BATCH_SIZE)):
+            # ``is_learning``: other hosts may have names that this daemon has not heard of since its start.
+            if names is None or names.is_learning or changed_at > quiet_since:
                 return
             del self._debouncing[address]
             maps.set_named(address, bool(names.directory.at(address)))

@@ -6,6 +6,9 @@ port meanwhile, or a firewall rule may restrict one. The kernel picks the backen
 ``resources/balancing.py``.
 
 A previous daemon's table (``adopted``) stays unchanged until this host has learned the cluster's names.
+
+A ``Port`` can be a range, of which this host may open only some parts. A *draining* backend keeps its
+connections, but gets no new clients.
 """
 
 import asyncio
@@ -43,7 +46,7 @@ class PublishedPortsController:
     ) -> None:
         self._node, self._planner, self._published = node, planner, published
         self._listeners, self._local_backends = HostListeners(), backends
-        self._flows = BackendFlows()
+        self._flows = BackendFlows()  # deletes the conntrack entries of backends that are gone
         self._check = Check("the list of published ports", self._reconcile, debounce=PAUSE)
         self.status: Sequence[PortStatus] = ()
         self.restrictions: Sequence[Restriction] = ()
@@ -69,8 +72,9 @@ class PublishedPortsController:
         """
         if not isinstance(client, IPv4Address) or self._published.is_gateway_of(client):
             return ""
+        # A backend's network is known only by its DNS zone, which several networks can share.
         zones = {target.zone for target in service.targets}
-        networks = self._planner.isolated()
+        networks = self._planner.isolated()  # by zone
         subnets = (network.range for zone in sorted(zones) for network in networks.get(zone, ()))
         return next((str(subnet) for subnet in subnets if client in subnet), "")
 
@@ -79,10 +83,13 @@ class PublishedPortsController:
 
     async def run(self) -> None:
         """Keep the ports of this host up to date, until this is cancelled."""
+        # Adopt the previous daemon's table, and retry until that succeeds.
         await Check("the list of published ports", self._published.start).finish()
         await self._check.run()
 
     async def _reconcile(self) -> float | None:
+        """Returns the seconds until the next check; None if there are no ports, so that only changes cause
+        another check."""
         await self.update()
         return CHECK_INTERVAL if self.status or self._published.ports or self._published.adopted else None
 
@@ -109,10 +116,11 @@ class PublishedPortsController:
         await self._publish(self._planner.plans(taken, self._is_starting()))
 
     async def _publish(self, plans: Mapping[Port, Plan]) -> None:
+        """Combine the plans of all ports, set ``status``, and write the table if it differs."""
         published = self._published
         status: list[PortStatus] = []
-        wanted: dict[Port, frozenset[Backend]] = {}
-        draining: dict[Port, frozenset[Backend]] = {}  # the backends that are being drained
+        wanted: dict[Port, frozenset[Backend]] = {}  # the backends for new clients, by open port or part
+        draining: dict[Port, frozenset[Backend]] = {}
         neighbours: dict[IPv4Address, str] = {}  # the MAC addresses of backends on isolated networks
         for port in sorted(plans):
             plan = plans[port]

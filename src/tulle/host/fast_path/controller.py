@@ -69,7 +69,12 @@ def _kernel_obstacle() -> str:
 class FastPath:
     """Keeps the map of allowed neighbours and the uplinks' programs up to date. Both stay after ``close``.
 
-    The owner calls ``start`` once, and ``use`` whenever the forwarding tables change.
+    The owner calls ``start`` once, and ``use`` whenever the forwarding tables change. The state passes
+    through three stages:
+
+        _neighbours   the hosts with a VXLAN tunnel, from ``use``
+        _survey       for each of them that was surveyed, its uplink or why the fast path is unsafe
+        _allowed      the eBPF map, with the neighbours that have an uplink in ``_survey``
     """
 
     def __init__(
@@ -89,7 +94,7 @@ class FastPath:
         self._bridge, self._port, self._invalidate = bridge, port, invalidate
         self._settings = programs.map(SETTINGS)
         undo.callback(self._settings.close)
-        self._allowed = programs.map(NEIGHBOURS)  # the map: the neighbours that may use the fast path
+        self._allowed = programs.map(NEIGHBOURS)
         undo.callback(self._allowed.close)
         self._ipsec_counts = programs.map(IPSEC_COUNTS)
         undo.callback(self._ipsec_counts.close)
@@ -104,7 +109,6 @@ class FastPath:
         self._neighbours: dict[str, Hop] = {}  # the VXLAN hops in ``_tables``, by remote address
         self._stand_ins: dict[str, str] = {}  # by the IPv6 address of a neighbour
         self._survey: Survey = {}
-        """The survey that the map ``_allowed`` reflects."""
         self._ipsec_watch: Notifications | None = None
         self._check = Check("the fast path", self.reconcile, CHECK_INTERVAL, pace=_PACE)
         self._task: asyncio.Task[None] | None = None
@@ -119,7 +123,7 @@ class FastPath:
             self._links = await asyncio.to_thread(tcx.links_with_programs)
             if enabled:
                 self._ipsec_watch = ipsec.watch(self._programs[ipsec.PROGRAM], self._check.request)
-            self._why_off = "" if enabled else "--no-bypass"
+            self._why_off = "" if enabled else "--no-bypass"  # the option that turns the fast path off
         except OSError as error:
             self._why_off = _failure(error)
         await self.reconcile()  # even if it is off: this detaches the previous daemon's programs
@@ -152,7 +156,8 @@ class FastPath:
         if neighbours != self._neighbours or old_stand_ins != self._stand_ins:
             self._neighbours = neighbours
             # A neighbour whose stand-in has changed must wait for the next survey.
-            rekeyed = {address for address, _ in old_stand_ins.items() ^ self._stand_ins.items()}
+            added_or_removed = old_stand_ins.items() ^ self._stand_ins.items()
+            rekeyed = {address for address, _ in added_or_removed}
             self._write_allowed({ip: found for ip, found in self._survey.items() if ip not in rekeyed})
             self._check.request()
 
@@ -199,7 +204,8 @@ class FastPath:
         survey = {address: found for address, found in survey.items() if address in self._neighbours}
         if survey == self._survey:
             return
-        # This value remains if a write fails, so that the next survey differs from it and is written.
+        # Mark all as unchecked until the map is written. If a write fails, the next survey then differs from
+        # ``_survey``, and so is written even if it finds the same uplinks.
         self._survey = dict.fromkeys(self._survey.keys() | survey.keys(), _NOT_CHECKED)
         wanted = {
             self._map_key(address): Neighbour(found.index, found.link_header)
@@ -248,6 +254,7 @@ class FastPath:
         return survey
 
     def _write_settings(self) -> None:
+        """Give the programs the tunnels' UDP port and range of source ports. The map's only key is 0."""
         first, last = self._source_ports or _ephemeral_ports()
         wanted, present = Settings(self._port, first, last), self._settings.get(0)
         # Ignore ``uses_last_port``, which the eBPF program sets.

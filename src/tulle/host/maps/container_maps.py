@@ -34,12 +34,15 @@ class ContainerMaps:
         self, open_map: Callable[[Layout[Any, Any]], Map[Any, Any]], invalidate_flows: Callable[[], None]
     ) -> None:
         self.guard = AntiSpoofingMaps(open_map(GUARDS), open_map(GUARDED), open_map(OWNED))
+        """Besides anti-spoofing, it stores whether each veth has allow rules. ``rules`` has the rules."""
         self.rules = PolicyMaps(open_map)
-        self.egress = EgressMaps(open_map)
+        self.egress = EgressMaps(open_map)  # routes to egress gateways and VPN clients
         self.dns_cache = DnsCacheMaps(open_map)
         self.veth_egress = VethEgress(open_map(NEEDS_EGRESS), invalidate_flows)
+        """The veths whose qdisc the bypass must not skip. This is unrelated to ``egress``."""
         self._quarantine = open_map(QUARANTINE)
         self.quarantined: AllowedPeers = dict(self._quarantine.items())
+        """A copy of that map: by a container's MAC address, the short ids of the hosts that it may reach."""
         self._invalidate_flows = invalidate_flows
 
     def set_rule_state(self, ifindex: int, state: RuleState) -> None:

@@ -9,6 +9,8 @@
   gossip, and a rule may allow that name.
 - ``refusals``: the latest refused flows.
 - ``refused``: the number of refused packets of each veth.
+- ``exchanges``: the flows other than TCP that containers have started, so that their replies may pass. Only
+  the eBPF programs use it.
 
 Veths are identified by their interface index.
 """
@@ -50,7 +52,7 @@ class _Count(NamedTuple):
     """A value of ``refusals``: the number of refused packets, and the time of the last one."""
 
     packets: int
-    ticks: int
+    ticks: int  # monotonic time, in units of ``TICK_SECONDS``
 
 
 def _pack_permit(key: tuple[int, Permit]) -> bytes:
@@ -68,8 +70,8 @@ def _unpack_permit(raw: bytes) -> tuple[int, Permit]:
 
 
 def _unpack_attempt(raw: bytes) -> Attempt:
-    other, index, port, ethertype, protocol, outside = _ATTEMPT.unpack(raw)
-    sender = IPv4Address(other[12:]) if ethertype == _IPV4 else IPv6Address(other)
+    address, index, port, ethertype, protocol, outside = _ATTEMPT.unpack(raw)
+    sender = IPv4Address(address[12:]) if ethertype == _IPV4 else IPv6Address(address)  # IPv4: the last bytes
     return Attempt(index, sender, outside, protocol, int.from_bytes(port))
 
 
@@ -99,6 +101,8 @@ class PolicyMaps:
         self._host_macs: Map[bytes, int] = open_map(HOST_MACS)
         self._refusals: Map[bytes, _Count] = open_map(REFUSALS)
         self._refused: Map[int, int] = open_map(REFUSED)
+        # A copy of ``allowed``, by veth. Each veth with a counter in ``refused`` has an entry, even without
+        # permits, so that ``forget`` finds its counter.
         self._permits = defaultdict[int, set[Permit]](
             set, {ifindex: set() for ifindex, _ in self._refused.items()}
         )
@@ -115,7 +119,7 @@ class PolicyMaps:
     def allow(self, index: int, wanted: Set[Permit]) -> None:
         """Give a veth exactly these permits. Old permits are removed first, in case the map is full."""
         if index not in self._permits:
-            self._refused.set(index, 0)
+            self._refused.set(index, 0)  # create its counter
         present = self._permits[index]
         for permit in present - wanted:
             self._allowed.delete((index, permit))

@@ -3,7 +3,7 @@ that others update their neighbour tables. ``find_user`` asks by ARP which MAC a
 
 The host sends the announcements through the bridge, with the container's MAC address as their source. So no
 socket inside the container is needed. They reach every other port of the bridge, and through the transport's
-port also the other hosts.
+port also the other hosts. In this module, a port is always a bridge port, such as a host-side veth.
 """
 
 import asyncio
@@ -28,7 +28,8 @@ _ARP = 0x0806
 _BROADCAST = b"\xff" * 6
 _NO_MAC = bytes(6)
 _FRAME = struct.Struct("!6s6sHHHBBH6s4s6s4s")
-"""An ARP frame. After the headers come the sender's MAC and IP address, then the target's."""
+"""An ARP frame: the Ethernet header (destination, source, EtherType), the five fields of ``_REQUEST``, the
+sender's MAC and IP address, and the target's."""
 _REQUEST = (1, 0x0800, 6, 4, 1)
 """The header of an ARP request: Ethernet, IPv4, the lengths of their addresses, and the operation."""
 _IPV6, _ICMPV6 = 0x86DD, 58
@@ -70,8 +71,9 @@ class Announcer:
         self._repeated: dict[Address, tuple[str, int]] = {}
         """The addresses whose repetition is pending, each with its MAC address and bridge port.
 
-        The port matters because the next container may have the same MAC address. A repetition with the old
-        port would make eBPF drop that container's frames.
+        ``_repeat`` sends only what is still listed with the same values. The port matters because the next
+        container may have the same MAC address. A repetition with the old port would make eBPF drop that
+        container's frames.
         """
 
     def announce(self, addresses: Iterable[Address], mac: str, port: int = 0) -> None:
@@ -90,9 +92,7 @@ class Announcer:
             asyncio.get_running_loop().call_later(_REPEAT_AFTER, self._repeat, addresses, mac, port)
 
     def forget(self, addresses: Iterable[Address], mac: str) -> None:
-        """Cancel the pending repetition of these addresses of ``mac``, which another container
-        may get now.
-        """
+        """Cancel the pending repetition of these addresses of ``mac``: another container may get them now."""
         for address in addresses:
             if address in self._repeated and self._repeated[address][0] == mac:
                 del self._repeated[address]
@@ -182,7 +182,8 @@ def find_user(address: IPv4Address, bridge: str, mac: str) -> str | None:
     """
     sender = mac_bytes(mac)
     header = (_BROADCAST, sender, _ARP, *_REQUEST)
-    request = _FRAME.pack(*header, sender, bytes(4), _NO_MAC, address.packed)
+    no_sender_ip = bytes(4)  # 0.0.0.0, as in an ARP probe
+    request = _FRAME.pack(*header, sender, no_sender_ip, _NO_MAC, address.packed)
     with socket.socket(socket.AF_PACKET, socket.SOCK_RAW | socket.SOCK_CLOEXEC, socket.htons(_ARP)) as wire:
         wire.bind((bridge, _ARP))
         for _ in range(_PROBES):

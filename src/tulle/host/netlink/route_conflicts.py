@@ -130,9 +130,9 @@ def find_overlap(allocation_range: IPv4Network, routes: Iterable[HostRoute]) -> 
     return None
 
 
-def _inside(server: str, allocation_range: IPv4Network) -> bool:
+def _inside(address: str, subnet: IPv4Network) -> bool:
     try:
-        return IPv4Address(server) in allocation_range
+        return IPv4Address(address) in subnet
     except ValueError:
         return False  # IPv6, or nothing that a resolver would use
 
@@ -143,10 +143,10 @@ def host_routes() -> list[HostRoute]:
         routes = rtnl.dump(netlink.list_routes())
     name_of = cache(_name)
     return [
-        HostRoute(route.ipv4_network, name_of(index), route.scope == _THROUGH_ROUTER)
+        HostRoute(route.ipv4_network, name_of(index), by_router=route.scope == _THROUGH_ROUTER)
         for route in routes
         if route.type in (UNICAST, LOCAL) and route.metric != METRIC  # tulle's routes have that metric
-        for index in filter(None, (route.link, *route.next_hops))
+        for index in filter(None, (route.link, *route.next_hops))  # its interface, or a multipath route's
     ]
 
 

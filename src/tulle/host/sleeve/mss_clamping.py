@@ -26,7 +26,8 @@ _END, _NOP, _MSS, _AUTHENTICATION = 0, 1, 2, 29  # kinds of TCP options
 def clamp_mss(frame: memoryview, max_frame: int) -> None:
     """If this frame of the TAP device is a SYN, make its receiver send frames of at most ``max_frame`` bytes.
 
-    Other frames stay as they are, including malformed frames.
+    ``max_frame`` includes all headers, even the TAP device's. Other frames stay as they are, including
+    malformed frames.
     """
     tcp = _tcp_header(frame)
     if tcp is None or not frame[tcp + _TCP_FLAGS_AT] & _SYN:

@@ -48,7 +48,7 @@ _MAX_MESSAGES = 4
 """Limit for messages in one datagram, because each costs the daemon much time. Weave Net sends only one."""
 
 _MAX_WAITING = 64
-"""Limit for waiting frames; then they are sent."""
+"""Frames wait for ``flush``, so that several can share a datagram. Once this many wait, they are sent."""
 
 
 class WeaveFormat:
@@ -59,9 +59,9 @@ class WeaveFormat:
 
     def open(self, path: PathId, format: WeavePath, outputs: PathOutputs) -> WeaveTraffic:
         """Open a path. It replaces an older one to the same peer."""
-        made = WeaveTraffic(path, format, outputs, self._closed)
-        self._paths[format.peer] = made
-        return made
+        opened = WeaveTraffic(path, format, outputs, on_close=self._closed)
+        self._paths[format.peer] = opened
+        return opened
 
     def take(self, datagram: memoryview, source: UdpAddress) -> bool:
         """Handle a datagram that is not in tulle's format. Returns False if it belongs to no path."""
@@ -103,7 +103,8 @@ class WeaveTraffic:
         self._fragments = False  # larger datagrams pass in IP fragments
         self._tentative = False  # larger datagrams may also pass whole, which is being tested
         self._waiting: tuple[list[bytes], list[bytes]] = ([], [])
-        """The frames to send without the IP flag DF (don't fragment), and with it. The index is that flag."""
+        """The encoded frames that wait for ``flush``. ``_waiting[True]`` are sent with the IP flag DF (don't
+        fragment), and ``_waiting[False]`` without it."""
         self._sent = self._received = self._dropped = 0
 
     def set_target(self, order: UsePath) -> None:
@@ -145,10 +146,11 @@ class WeaveTraffic:
         for df in (True, False):
             frames = self._waiting[df]
             if frames:
-                made = [self._writer.pieces(bundle, df) for bundle in bundles(frames, room)]
+                # A bundle is the frames that share one datagram.
+                datagrams = [self._writer.pieces(bundle, df) for bundle in bundles(frames, room)]
                 frames.clear()
-                self._sent += len(made)
-                self._send(made, df)
+                self._sent += len(datagrams)
+                self._send(datagrams, df)
 
     def count(self) -> PathCounters:
         """See ``paths.Path``. Without encryption datagrams have no numbers, so the loss is unknown."""
@@ -173,20 +175,21 @@ class WeaveTraffic:
         trusted = self._is_encrypted or source == self._endpoint
         messages = 0
         for frame in frames:
-            if frame.data[:ETHERNET_HEADER] == _NO_ADDRESSES:
+            is_message = frame.data[:ETHERNET_HEADER] == _NO_ADDRESSES
+            if is_message:
                 messages += 1
                 if (frame.src, frame.dst) == (self._peer, self._me) and messages <= _MAX_MESSAGES:
                     self._outputs.report(ReceivedMessage(self._path, frame.data, source, len(datagram)))
             elif not trusted or len(frame.data) < ETHERNET_HEADER or frame.src == self._me:
                 self._dropped += 1
             else:
-                self._outputs.deliver_plain(frame.data, frame.dst, frame.src, self._peer)
+                self._outputs.deliver_plain(frame.data, dst=frame.dst, src=frame.src, peer=self._peer)
 
     def _queue(self, packet: bytes, src: PeerName, dst: PeerName) -> bool:
         """Queue a frame if it fits the path. Returns False if it does not."""
-        fitted = fit(packet, self._mtu, self._fragments, name_bytes(dst), self._tentative)
+        fitted = fit(packet, self._mtu, self._fragments, mac=name_bytes(dst), tentative=self._tentative)
         if fitted.answer is not None:  # an ICMP error for the sender
-            self._outputs.deliver_plain(fitted.answer, src, dst, self._peer)  # the packet's ends, swapped
+            self._outputs.deliver_plain(fitted.answer, dst=src, src=dst, peer=self._peer)
         if not fitted.frames or len(packet) > MAX_FRAME:
             self._dropped += 1
             return False
@@ -197,10 +200,10 @@ class WeaveTraffic:
         return True
 
     def _send(self, datagrams: list[tuple[bytes, bytes]], df: bool) -> None:
-        """Send datagrams, each in two pieces. With DF, those of equal length go in one call (GSO)."""
+        """Send datagrams, each a header and a body. With DF, a run of equal lengths is sent with GSO."""
         if not df:
             for datagram in datagrams:
                 self._outputs.socket.send(datagram, self._endpoint, df)
             return
-        for length, some in groupby(datagrams, lambda pieces: len(pieces[0]) + len(pieces[1])):
-            self._outputs.socket.send_alike(b"".join(chain.from_iterable(some)), length, self._endpoint)
+        for length, run in groupby(datagrams, lambda pieces: len(pieces[0]) + len(pieces[1])):
+            self._outputs.socket.send_alike(b"".join(chain.from_iterable(run)), length, self._endpoint)

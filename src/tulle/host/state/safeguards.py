@@ -50,7 +50,8 @@ def _is_of_service(state_dir: str) -> bool:
         settings = _SETTINGS.read_bytes()
     except FileNotFoundError, PermissionError:  # only root runs a daemon
         return False
-    # TULLE_STATE_DIR=PATH, or --state-dir PATH among the options.
+    # Match TULLE_STATE_DIR=PATH, or --state-dir PATH among the options. After the path and any slashes, the
+    # word must end, so that /srv/a does not match /srv/ab.
     setting = re.compile(rf"""state[-_]dir[=\s"']+{re.escape(state_dir)}/*(?![^\s"'])""", re.IGNORECASE)
     lines = (b"%s=%s" % (assignment.name, assignment.value) for assignment in assignments(settings))
     return any(setting.search(os.fsdecode(line)) for line in lines)

@@ -65,9 +65,11 @@ class Search:
         self.own_ips: Set[str] = frozenset()
         self.is_behind_nat = False
         """Whether NAT keeps a lost host from dialling this host."""
-        self._lost_at: dict[PeerName | None, float] = {}  # since when each host is lost
+        self._lost_at: dict[PeerName | None, float] = {}
+        """Since when each host is lost. The time can be in the future: see ``update``. None is never a key;
+        the type only allows the lookup of a target whose peer is unknown."""
         self._last_loss = -math.inf  # the latest of these times
-        self._reached: Set[PeerName] = frozenset()
+        self._reached: Set[PeerName] = frozenset()  # at the last ``update``
         self._jitter = 0.0  # from 0 to 1; drawn again when the first host is lost
         self._sweep_delay = 0.0  # seconds from the loss of a host to its sweep
         self._sweep_limit = TokenBucket(SWEEP_BURST, SWEEP_PER_SECOND)
@@ -105,6 +107,7 @@ class Search:
 
     def next_deadline(self, targets: Sequence[DialTarget], now: float) -> float:
         """When ``choose`` returns one of these targets."""
+        # The sweep continues after its pause, once the rate limit allows a whole burst.
         sweep_at = max(self.paused_until(), self._sweep_limit.ready_at(now, SWEEP_BURST))
         return min((self._due(target, sweep_at) for target in targets), default=math.inf)
 
@@ -115,10 +118,14 @@ class Search:
         is_promising: Callable[[DialTarget], bool],
         now: float,
     ) -> list[DialTarget]:
-        """The targets to dial now. The sweep begins with the ``near`` hosts."""
+        """The targets to dial now: a burst of the sweep, and at most one target whose turn has come.
+
+        The sweep begins with the ``near`` hosts: the hosts of our site, and the hosts with recent traffic.
+        ``is_promising`` tells whether a dial to a target is likely to succeed.
+        """
         paused_until = self.paused_until()
         due = [target for target in targets if self._due(target, paused_until) <= now]
-        self._rng.shuffle(due)
+        self._rng.shuffle(due)  # breaks ties at random
         unswept = sorted(
             filter(self._is_unswept, due),
             key=lambda target: (target.peer not in near, not is_promising(target), self._distance(target)),
@@ -144,8 +151,9 @@ class Search:
     def _turn(self, target: DialTarget, is_promising: bool) -> float:
         """The sort key for retries outside of a sweep: the lowest value goes first.
 
-        A host that was lost long before the others is probably gone for good. It is moved back, so that it
-        does not delay the healing of a later partition.
+        The key is the end of the target's own backoff (``due``), minus any head start. A host that was lost
+        long before the others, by more than a reboot takes (``ABSENCE``), is probably gone for good. It is
+        moved back, so that it does not delay the healing of a later partition.
         """
         head_start = _HEAD_START if is_promising else 0.0
         was_lost_long_before_others = self._lost_at.get(target.peer, math.inf) < self._last_loss - ABSENCE
@@ -161,6 +169,7 @@ class Search:
         """When this target may be dialled. ``sweep_at``: the earliest time for the sweep's next dial."""
         if self._is_unswept(target):
             return max(sweep_at, self._lost_at[target.peer] + self._sweep_delay + self._load.extra_timeout)
+        # Phase 2. A dial to a host that is not lost is a fallback dial.
         turn = self._retry_at if target.peer in self._lost_at else max(self._retry_at, self._fallback_at)
         return max(target.due, turn + self._load.extra_timeout)
 

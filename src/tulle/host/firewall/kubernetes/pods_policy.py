@@ -17,6 +17,10 @@ with ``br_netfilter``.
 
 Each change is one transaction with only the differences. Without isolated pods there are no base chains, and
 the table stays only as long as it has recorded flows.
+
+In the code, a pod is its IPv4 address as an integer. Each set of pods exists twice, as NAME-v4 and NAME-v6.
+``SUBJECT`` and ``_PEER`` give the header fields that have the subject's and the peer's address in each
+direction. An ``nft.Rule`` is the tuple (chain, comment, expressions).
 """
 
 import errno
@@ -75,7 +79,7 @@ _PROBE_TABLE = "tulle-probe"
 _INET = nfnetlink.FAMILIES["inet"]
 _IN_TABLE = text(nfnetlink.TABLE, POLICY_TABLE)  # the attribute that selects the table
 _PEER: Mapping[Direction, str] = {"Egress": "daddr", "Ingress": "saddr"}
-_ESTABLISHED_OR_RELATED = 2 | 4
+_ESTABLISHED_OR_RELATED = 2 | 4  # bits of the conntrack state
 _GROUP_BIT = "01:00:00:00:00:00"  # set in multicast and broadcast MAC addresses
 _HOST_BYTE_ORDER = struct.pack("=BBI", 0, 4, 1)
 """A set's user data (type, length, value) which tells `nft list` that the keys are in host byte order."""
@@ -106,6 +110,7 @@ _BRIDGE_HOOKS: tuple[tuple[nft.Chain, Direction, str], ...] = (
     (nft.Chain("from_pods", "prerouting", "filter", -200), "Egress", "iifname"),
     (nft.Chain("to_pods", "postrouting", "filter", 0), "Ingress", "oifname"),
 )
+"""The base chains of the bridge table, each with the ``meta`` key that has the name of the subject's veth."""
 
 
 class _Key(NamedTuple):
@@ -232,6 +237,7 @@ class PolicyTables:
         before = None if from_scratch else self._written
         self._written = None  # stays None if a write fails
         if not _isolates(wanted):
+            # The new state is "only flows" or "absent".
             may_have_rules = before is None or _isolates(before)
             if may_have_rules or self._has_outlived_its_flows():
                 self._keep_only_flows()
@@ -262,9 +268,13 @@ class PolicyTables:
             if pod in namespaces:
                 denied[namespaces[pod], direction] += max(0, count - self._last_counts[direction, pod])
         present = set(namespaces.values())
-        # A key is (namespace, direction). Of the namespaces that are gone, only the latest are kept.
+        # Of the namespaces that are gone, only the latest are kept.
         current = [(namespace, direction) for namespace, direction in denied if namespace in present]
-        former = [key for key, count in denied.items() if count and key[0] not in present]
+        former = [
+            (namespace, direction)
+            for (namespace, direction), count in denied.items()
+            if count and namespace not in present
+        ]
         self.denied = {key: denied[key] for key in (*former[-MAX_FORMER_COUNTS:], *current)}
         self._last_counts = counts
         return self.denied
@@ -322,6 +332,10 @@ class PolicyTables:
         self._has_only_flows = bool(flows)
 
     def _replace(self, wanted: Ruleset) -> None:
+        """Recreate the tables in one transaction, and keep their recorded flows.
+
+        The skeleton comes last, because its rules refer to the buckets and to the sets of isolated pods.
+        """
         self._chains, self._last_counts = {}, Counter()
         tables = [
             command
@@ -339,6 +353,7 @@ class PolicyTables:
 
         Sets and chains are added before the rules that use them, and removed after them.
         """
+        # 1. Create and update the sets.
         old_sets = _sets(before, except_shared_with=wanted) if before is not None else {}
         new_sets = _sets(wanted, except_shared_with=before)
         old_policies = before.policies if before is not None else {}
@@ -348,25 +363,27 @@ class PolicyTables:
             if new.family == _INET or self._support.bridge
             for message in _set_changes(name, old_sets.get(name), new)
         ]
+        # 2. Add the chains of new policies. A changed policy has a new name, so it is removed and added.
         added, removed = wanted.policies.keys() - old_policies, old_policies.keys() - wanted.policies
         for name in added:
             self._chains[name], creation = _chains_of(name, wanted.policies[name])
             messages += creation
         obsolete = [self._chains.pop(name) for name in removed]
-        # A bucket that loses a policy is flushed, and gets the jumps to its other policies again.
+        # 3. Update the buckets. A bucket that loses a policy is flushed, and gets its other jumps again.
         rewritten = {chains.bucket for chains in obsolete}
         messages += map(_flush, rewritten)
         for name, chains in self._chains.items():
             if name in added or chains.bucket in rewritten:
                 messages += chains.dispatch
+        # 4. Delete the chains and sets that no rule uses any more.
         for chain in (chain for chains in obsolete for chain in chains.names):
             messages += [
                 _flush(chain),
-                Message(DELCHAIN, _INET, _IN_TABLE + text(nfnetlink.CHAIN_NAME, chain), 0),
+                Message(DELCHAIN, _INET, _IN_TABLE + text(nfnetlink.CHAIN_NAME, chain), flags=0),
             ]
         for name in old_sets.keys() - new_sets:
             the_set = nfnetlink.named_set(POLICY_TABLE, name)
-            messages.append(Message(_DELSET, old_sets[name].family, the_set, 0))
+            messages.append(Message(_DELSET, old_sets[name].family, the_set, flags=0))
         return messages
 
 
@@ -380,7 +397,16 @@ def _counted_pods_differ(before: Ruleset, after: Ruleset) -> bool:
 
 
 def _sets(ruleset: Ruleset, except_shared_with: Ruleset | None) -> dict[str, _Set]:
-    """The nftables sets of a ruleset by name, without the pod and port sets that are the same in both."""
+    """The nftables sets of a ruleset by name, without the pod and port sets that are the same in both.
+
+    These sets are always included:
+
+        isolated-Egress-v4   the isolated pods, for the base chains
+        denied-Egress-v4     the same pods, each with a counter of its dropped packets
+        isolated-Egress      their veths, in the bridge table
+
+    The same goes for Ingress, and for -v6.
+    """
     other = except_shared_with
     of_other = {**other.pod_sets, **other.port_sets} if other is not None else {}
     isolated = {f"isolated-{direction}": pods for direction, pods in ruleset.isolated.items()}
@@ -392,12 +418,10 @@ def _sets(ruleset: Ruleset, except_shared_with: Ruleset | None) -> dict[str, _Se
         if of_other.get(name) is not members  # an unchanged set is the same object
         for version, key in keys.items()
     }
-    # The isolated pods are in a second set, which counts the dropped packets of each.
     for direction, pods in ruleset.isolated.items():
+        denied = pods_denied.chain_for(direction)  # these sets are named after that chain
         for version, key in _POD_KEYS.items():
-            found[f"{pods_denied.chain_for(direction)}-v{version}"] = _Set(
-                _INET, key, pods, has_counters=True
-            )
+            found[f"{denied}-v{version}"] = _Set(_INET, key, pods, has_counters=True)
     for direction, veths in ruleset.isolated_veths.items():
         found[f"isolated-{direction}"] = _Set(nfnetlink.FAMILIES["bridge"], _VETH_KEY, veths)
     return found
@@ -420,7 +444,8 @@ def _set_changes(name: str, old: _Set | None, new: _Set) -> Iterator[Message]:
 
 
 def _flush(chain: str) -> Message:
-    return Message(DELRULE, _INET, _IN_TABLE + text(nfnetlink.RULE_CHAIN, chain), 0)
+    """The request that deletes all rules of a chain."""
+    return Message(DELRULE, _INET, _IN_TABLE + text(nfnetlink.RULE_CHAIN, chain), flags=0)
 
 
 def _in_set(end: str, name: str) -> list[Expression]:
@@ -458,6 +483,7 @@ def _skeleton(bridge: str, support: KernelSupport) -> list[Message]:
 
 
 def _multicast(bridge: str, support: KernelSupport) -> list[nft.Command]:
+    """The chains that drop isolated pods' multicast and broadcast, except ARP and ``_LINK_CONTROL``."""
     chains = [nft.Chain("multicast")]
     rules: list[nft.Rule] = [("multicast", "", [match(meta("protocol"), "arp"), ACCEPT])]
     rules += [("multicast", "", [*conditions, ACCEPT]) for conditions in _LINK_CONTROL]
@@ -469,14 +495,21 @@ def _multicast(bridge: str, support: KernelSupport) -> list[nft.Command]:
         return nft.contents(POLICY_TABLE, chains, rules)
     for chain, direction, veth in _BRIDGE_HOOKS:
         chains.append(chain)
-        rules.append(
-            (chain.name, "", [is_group, match(meta(veth), f"@isolated-{direction}"), jump("multicast")])
-        )
+        is_isolated = match(meta(veth), f"@isolated-{direction}")
+        rules.append((chain.name, "", [is_group, is_isolated, jump("multicast")]))
     return nft.contents(POLICY_TABLE, chains, rules, family="bridge")
 
 
 def _chains_of(name: str, policy: CompiledPolicy) -> tuple[_Chains, list[Message]]:
-    """The chains of one policy, and the requests that create them."""
+    """The chains of one policy, and the requests that create them.
+
+    For example, if the first rule has ports and the second has none:
+
+        the bucket     if the subject is in the policy's set of pods: jump to NAME
+        NAME           if the port is in the first rule: jump to NAME-0
+                       if the peer is in the second rule: accept
+        NAME-0         if the peer is in the first rule: accept
+    """
     names, rules = [name], []
     for position, rule in enumerate(policy.rules):
         peers_chain = name
@@ -497,12 +530,13 @@ def _chains_of(name: str, policy: CompiledPolicy) -> tuple[_Chains, list[Message
 def _peer_conditions(rule: AllowRule, direction: Direction) -> Iterator[list[Expression]]:
     """The conditions of each nftables rule that matches some peers."""
     for peer in rule.peers:
-        if not isinstance(peer, AddressRange):
+        if not isinstance(peer, AddressRange):  # the name of a set of pods
             yield from ([in_set] for in_set in _in_set(_PEER[direction], peer))
             continue
         version = peer.first.version
         end = field(PROTOCOLS[version], _PEER[direction])
         conditions = [match(end, {"range": [str(peer.first), str(peer.last)]})]
+        # The range may contain addresses of nodes that the rule does not allow.
         if rule.excludes_own_node:
             conditions.append(_LEAVES_NODE)
         if rule.excluded_nodes:
@@ -511,6 +545,10 @@ def _peer_conditions(rule: AllowRule, direction: Direction) -> Iterator[list[Exp
 
 
 def _port_conditions(port: PortRange | NamedPort) -> list[list[Expression]]:
+    """The conditions of each nftables rule that matches this port.
+
+    A named port's number can differ between pods, so the pair of address and port is looked up in a set.
+    """
     protocol, destination_port = match(meta("l4proto"), port.protocol), field("th", "dport")
     if isinstance(port, PortRange):
         return [[protocol, match(destination_port, {"range": [port.first, port.last]})]]

@@ -24,7 +24,8 @@ _FAILURE = "mapped addresses"
 
 
 class MappedAddresses:
-    """Corrects a file before its container starts, or else when the inventory describes the container."""
+    """Corrects a hosts file before its container starts (``correct``), or else when the inventory describes
+    the container (``correct_container``)."""
 
     def __init__(self, inventory: Inventory, networks: NetworkRecords) -> None:
         self._inventory, self._networks = inventory, networks
@@ -47,6 +48,7 @@ class MappedAddresses:
         first: of containers that do not run yet, from the latest event backwards.
         """
         record = self._networks.find(endpoint.docker_network_id)
+        # ``own_ipam``: the network's addresses come from tulle's IPAM driver. Other addresses are correct.
         if self._directory is None or endpoint.veth in self._corrected or not (record and record.own_ipam):
             return
         mapped, plain = _forms(endpoint.addresses[0].ip)
@@ -68,6 +70,7 @@ class MappedAddresses:
             return
         path = self._directory / container.id / "hosts"
         for endpoint in self._inventory.endpoints_of(container):
+            # Only endpoints of Docker's network driver, once Docker has reported their network namespace.
             has_joined = endpoint.engine.moves_interface and endpoint.container.reference
             if has_joined and self._corrected.get(endpoint.veth) != path:
                 _overwrite(path, *_forms(endpoint.addresses[0].ip))
@@ -75,12 +78,15 @@ class MappedAddresses:
 
 
 def _forms(address: IPv4Address) -> tuple[bytes, bytes]:
-    """The start of a line as Docker writes it, and as it should be."""
+    """The start of a line as Docker writes it, and as it should be, padded with spaces to the same length."""
     return f"\n{_MAPPED}{address}\t".encode(), f"\n{address}\t{' ' * len(_MAPPED)}".encode()
 
 
 def _overwrite(path: Path, old: bytes, new: bytes) -> bool:
-    """Returns whether the file had ``old``. It is missing until the first start of its container."""
+    """Overwrite the first ``old`` in the file with ``new``. Returns whether the file had ``old``.
+
+    The file is missing until the first start of its container.
+    """
     try:
         with path.open("r+b") as file:
             offset = file.read(_MAX_SIZE).find(old)
