@@ -90,7 +90,7 @@ class Inbound:
                     self._handshakes.refuse_same_name(link, duplicate, now)
                 if link.id not in self._links.all:  # the link has just been closed, as its peer is the clone
                     return Content.OTHER
-        self._topology_updates.link_heard(link)
+        self._topology_updates.link_heard(link)  # sends the changes that were held back while it was silent
         self._process(link, arrived, now)
         return _content_of(arrived) if link.is_up else Content.OTHER
 
@@ -100,6 +100,10 @@ class Inbound:
             self._process(link, link.take_deferred(), now)
 
     def _process(self, link: Link, items: Iterable[Features | Message], now: Instant) -> None:
+        """Handle or defer each item in order. A bad or unacceptable item closes the connection.
+
+        ``Features`` is what the other end says about itself in the handshake.
+        """
         try:
             for item in items:
                 if link.id not in self._links.all:  # an earlier item has closed the connection
@@ -115,7 +119,7 @@ class Inbound:
         except Unacceptable as refusal:
             self._handshakes.refuse(link, refusal, now)
         else:
-            if link.queue:
+            if link.queue:  # there is data to send, such as a reply
                 self._wake(link)
 
     def _handle(self, link: Link, item: Features | Message, now: Instant) -> None:
@@ -154,6 +158,7 @@ class Inbound:
 
     def _handle_close(self, link: Link, reason: str, now: Instant) -> None:
         """The other end has sent its reason for closing the connection."""
+        # Close the socket without the final message that ``LinkLifecycle.close`` would send.
         self._emit(CloseLink(link.id, reason))
         if reason == Planned.IDLE:  # the other end no longer needs the link, which is not a refusal
             self._lifecycle.remove(link, Planned.IDLE, now, DialFailure.SILENT)

@@ -3,7 +3,12 @@
 A record does not spell out its name, but has a compression pointer to the name in the question
 (``_ASKED_NAME``). So it fits every query for that name, in upper or lower case, and is built only once.
 
-Answers lack their first two bytes, the query's id, which the caller prepends.
+Answers lack their first two bytes, the query's id, which the caller prepends. An answer is:
+
+    flags and counts | question.section | answer or authority records | question.edns
+
+``question.section`` repeats the question as it was asked, and ``question.flags`` are the flags copied
+from the query. ``question.edns`` is the answer's EDNS record, which is empty if the query had none.
 """
 
 import struct
@@ -22,10 +27,10 @@ RECORD = 16
 
 _POINTER = 0xC0  # the top two bits of a compression pointer; its other 14 bits are an offset in the message
 _ASKED_NAME = bytes((_POINTER, HEADER))  # the question's name begins right after the header
-_FLAGS_AND_COUNTS = struct.Struct(">HHHHH")
+_FLAGS_AND_COUNTS = struct.Struct(">HHHHH")  # flags; counts of questions, answers, authority, additional
 _RECORD_HEAD = struct.Struct(">HHIH")  # type, class, TTL, and length of the data
 _TIMES = struct.Struct(">IIIII")  # serial, refresh, retry, expire, and the TTL of negative answers
-_IN = 1
+_IN = 1  # the record class
 _AUTHORITATIVE = int(dns.flags.QR | dns.flags.AA | dns.flags.RA)
 _NOT_AUTHORITATIVE = int(dns.flags.QR | dns.flags.RA)
 _TRUNCATED = int(dns.flags.TC)
@@ -144,8 +149,10 @@ def is_nxdomain(answer: bytes) -> bool:
 
 
 def _head(question: Question, flags: int, answers: int = 0, authority: int = 0) -> bytes:
-    edns = question.edns != b""
-    return _FLAGS_AND_COUNTS.pack(question.flags | flags, 1, answers, authority, edns) + question.section
+    """The start of an answer, through its question. ``answers`` and ``authority`` are counts of records."""
+    additional = question.edns != b""  # 0 or 1: EDNS is the only additional record
+    header = _FLAGS_AND_COUNTS.pack(question.flags | flags, 1, answers, authority, additional)
+    return header + question.section
 
 
 _NXDOMAIN_HEADS = {
@@ -153,4 +160,5 @@ _NXDOMAIN_HEADS = {
     for flags in COPIED_FLAGS
     for edns in (False, True)
 }
-"""Built in advance, because queries for names that do not exist are never cached."""
+"""The flags and counts of an NXDOMAIN answer with an SOA record, by the copied flags and by whether it has
+EDNS. They are built in advance, because queries for names that do not exist are never cached."""

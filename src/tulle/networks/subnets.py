@@ -15,8 +15,8 @@ from tulle.errors import UserError
 from tulle.networks.network import Network
 
 PREFIX = 20
-"""The prefix length of a chosen subnet. tulle can allocate 2,000 addresses in it, and 10.0.0.0/8 has 4,096
-such subnets.
+"""The prefix length of a chosen subnet. tulle can allocate 2,000 addresses in it (its upper half: see
+``address_choice``), and 10.0.0.0/8 has 4,096 such subnets.
 """
 
 PRIVATE = tuple(map(IPv4Network, ("10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16")))
@@ -34,7 +34,8 @@ def choose_subnet(
 ) -> IPv4Network:
     """Choose a subnet that overlaps none of ``taken``. Raises UserError if there is none.
 
-    The ``pools`` are tried first, and then all private ranges.
+    The ``pools`` are tried first, and then all private ranges. A default route (/0) in ``taken`` is ignored,
+    because it overlaps every subnet.
     """
     ranges = sorted(
         (int(subnet.network_address), int(subnet.broadcast_address)) for subnet in taken if subnet.prefixlen
@@ -74,6 +75,7 @@ def _candidates(body: bytes, pools: Iterable[SubnetPool]) -> Iterator[IPv4Networ
 
 def rivals(networks: Iterable[Network]) -> dict[str, list[Network]]:
     """For each network with an overlapping subnet, by id, the networks that it overlaps."""
+    # One sweep in the order of the first addresses. ``bounds`` is a network's first and last address.
     overlapping = defaultdict[str, list[Network]](list)
     before: list[Network] = []  # the earlier networks that reach as far as the current one
     for network in sorted(networks, key=lambda network: network.bounds[0]):

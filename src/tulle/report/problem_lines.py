@@ -1,4 +1,8 @@
-"""Formats the problems in a report as the lines of ``tulle status``."""
+"""Formats the problems in a report as the lines of ``tulle status``.
+
+A problem's ``cause`` is the index, in the same list, of the problem from which it follows; None without one.
+``reported_by`` has the peer IDs of the hosts that report a problem, and its text is from the first of them.
+"""
 
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
@@ -31,10 +35,10 @@ def problem_lines(report: Report) -> list[str]:
         for index, problem in enumerate(problems)
     ]
     lines = list(_tree(problems, texts))
-    for code in dict.fromkeys(problems[index].code for index in sorted(omitted)):
-        hosts = {
-            host for index in omitted if problems[index].code == code for host in problems[index].reported_by
-        }
+    omitted_hosts: dict[str, set[str]] = {}  # by code
+    for index in sorted(omitted):
+        omitted_hosts.setdefault(problems[index].code, set()).update(problems[index].reported_by)
+    for code, hosts in omitted_hosts.items():
         lines.append(f" * {listed(sorted(hosts))}: more such problems; see `tulle status` there [{code}]")
     if any(problem.reported_by[0] != me for problem in problems):
         lines.append(
@@ -56,12 +60,12 @@ def no_response_line(report: Report) -> str:
 def _host_names(report: Report) -> dict[str, str]:
     """For each peer ID, the host name. Hosts with the same name also get their peer IDs."""
     name_counts = Counter(host.nick_name for host in report.hosts)
-    return {
-        host.name: host.nick_name
-        if host.nick_name and name_counts[host.nick_name] == 1
-        else label(host.name, host.nick_name)
-        for host in report.hosts
-    }
+    names = {}
+    for host in report.hosts:
+        peer_id, name = host.name, host.nick_name
+        is_unique = name and name_counts[name] == 1
+        names[peer_id] = name if is_unique else label(peer_id, name)
+    return names
 
 
 def _beyond_limit(problems: Sequence[ClusterProblem], me: str) -> set[int]:

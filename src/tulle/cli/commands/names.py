@@ -86,10 +86,11 @@ def dns_remove(session: Session, hostname: str | None, words: tuple[str, ...], a
     `dns rm NAME [IP...]` removes a name of other addresses. With only a container, all its names are removed.
     """
     body = _body(hostname, words)
+    # ``_body`` takes a single word for a container, but it may also be an external name.
     if hostname is None and len(words) == 1 and _is_external_name(session, words[0]):
         body = {"hostname": words[0], "addresses": []}
     removed = 0
-    with may_be_missing(session):
+    with may_be_missing(session):  # under the name `weave`, the error is only a note
         removed = session.client.post("dns", "remove", body=body)["removed"]
         if not removed:
             raise UserError(
@@ -118,7 +119,7 @@ def _is_external_name(session: Session, word: str) -> bool:
 @pass_session
 def dns_lookup(session: Session, name: str, network: str | None, as_json: bool) -> None:
     """Print the addresses of a DNS name, one per line."""
-    if isolated := api_name(session, network):
+    if isolated := api_name(session, network):  # "" for the shared network
         # This fails for an unknown network, and turns an ID into the name.
         isolated = session.client.get_json("networks", isolated)["name"]
         name = short_name(name, session.client.get("domain"), isolated)
@@ -171,11 +172,11 @@ def dns_args(
 
 def _body(hostname: str | None, words: tuple[str, ...]) -> dict[str, Any]:
     """The request body for ``dns add`` or ``rm``. ``words`` is ``NAME IP...`` or ``[IP...] CONTAINER``."""
-    if hostname is None and is_ip(words[-1]) and not is_ip(words[0]):
+    if hostname is None and is_ip(words[-1]) and not is_ip(words[0]):  # NAME IP...
         hostname, words = NAME.convert(words[0], None, None), words[1:]
     body: dict[str, Any] = {}
     addresses = list(words)
-    if not is_ip(words[-1]):
+    if not is_ip(words[-1]):  # [IP...] CONTAINER
         body["container"] = addresses.pop()
         checked(parse_container, body["container"])
     for address in addresses:

@@ -4,6 +4,9 @@ The command asks a peer directly, because a new host has no daemon yet.
 
 In all functions, ``shared`` has the options from the command line, by field name; None means not given.
 ``settings`` has the service's environment variables.
+
+A response provides two groups of options. ``LEARNED`` should be equal on all hosts. ``PORT_LIMITS``, the
+limits on published ports, are only a new host's initial values, and may differ between hosts.
 """
 
 import os
@@ -46,19 +49,19 @@ def completed(
     join later, without the cluster's options.
     """
     learned = _ask(peers, _port(shared, credentials, settings), credentials, insist=True)
-    own = current_options(settings)
+    configured = current_options(settings)
     # The host keeps its own port limits. It keeps its own domain too if the peer runs Weave Net, because the
     # cluster's domain is then only assumed.
     is_weave_net = WEAVE_NAMES.keys() <= learned.keys()  # ``_options_in`` adds these only for Weave Net
     kept = (*PORT_LIMITS, "dns_domain") if is_weave_net else PORT_LIMITS
 
     def is_needed(field: str, value: str) -> bool:
-        if field in own:  # perhaps left by a previous cluster, so even a default value must replace it
+        if field in configured:  # perhaps left by a previous cluster, so even a default value must replace it
             return field not in kept
         return not is_same(field, value, None)  # a default value need not be set
 
     needed = {field: value for field, value in learned.items() if is_needed(field, value)}
-    return {**shared, **needed, **_given(shared)}
+    return {**shared, **needed, **_given(shared)}  # ``needed`` replaces only the options that are None
 
 
 def if_reachable(
@@ -143,9 +146,9 @@ def _options_in(answer: Answer, peer: str) -> dict[str, str]:
             " changed them"
         )
         allocation_range = answer.features.get(RANGE_FEATURE, str(DEFAULT_RANGE))
-        assumed = {**WEAVE_NAMES, "dns_domain": WEAVE_DOMAIN}
-        return assumed | (
-            {} if allocation_range == str(DEFAULT_RANGE) else {"ipalloc_range": allocation_range}
-        )
+        options = {**WEAVE_NAMES, "dns_domain": WEAVE_DOMAIN}
+        if allocation_range != str(DEFAULT_RANGE):
+            options["ipalloc_range"] = allocation_range
+        return options
     defaults = {field: str(getattr(LaunchOptions(), field)) for field in LEARNED}
     return defaults | {field: announced[field] for field in (*LEARNED, *PORT_LIMITS) if field in announced}

@@ -5,6 +5,13 @@ are claimed again.
 
 Endpoints of Docker's network driver (``moves_interface``) have no record. After a loss of state, an endpoint
 ``lacks_network`` until gossip brings the isolated network whose number is in its MAC address.
+
+A *reference* is the name or file of a network namespace, such as ``netns:web``. A record has a reference
+while its container is believed to run. A container that a user has specified by its namespace has a reference
+as its id (``is_reference``).
+
+All functions work on the parts of ``containers``: ``attachments`` has the records, ``endpoints`` what is in
+the kernel, ``addresses`` the IPAM allocations, and ``names`` the DNS records.
 """
 
 import logging
@@ -97,12 +104,13 @@ def _update_record(
     IPAM holds none of the interface's addresses, as after a lost state, the record gets all of these.
     """
     ident = endpoint.container.id
-    containers.files.update(ident)
+    containers.files.update(ident)  # corrects its resolv.conf if our DNS server has moved or is off
     held = containers.addresses.held_by(ident)
     held_on_interface = tuple(address for address in endpoint.addresses if address in held)
-    ours = held_on_interface or endpoint.addresses
-    if ours != endpoint.addresses:
-        containers.veths.put(replace(endpoint, addresses=ours))  # the container has added the others itself
+    endpoint_addresses = held_on_interface or endpoint.addresses
+    if endpoint_addresses != endpoint.addresses:
+        # The container has added the others itself. They stay on its interface, but not in the ``Endpoint``.
+        containers.veths.put(replace(endpoint, addresses=endpoint_addresses))
     if endpoint.lacks_network:
         return
     record = containers.attachments.get(ident, endpoint.network)
@@ -112,20 +120,21 @@ def _update_record(
     if record is None or is_of_previous_container:
         record = Attachment.of(endpoint)
     held_in_record = [address for address in record.addresses if address in held]
-    wanted = dict.fromkeys([*held_in_record, *ours])
+    wanted = dict.fromkeys([*held_in_record, *endpoint_addresses])
     containers.attachments.put(structs.replace(record, addresses=tuple(wanted), container=endpoint.container))
-    if len(wanted) > len(ours):  # the interface lacks some of its addresses
+    if len(wanted) > len(endpoint_addresses):  # the interface lacks some of its addresses
         containers.unreconciled.add(ident)
     name = _name_to_restore(containers, ident, names_lost, names_were_off)
     if name is not None:
         named = structs.replace(record, names=(name,))
-        containers.register_names(named, endpoint.network, hostname=None, addresses=ours)
+        containers.register_names(named, endpoint.network, hostname=None, addresses=endpoint_addresses)
 
 
 def _name_to_restore(
     containers: AttachmentReconciler, ident: str, names_lost: bool, names_were_off: bool
 ) -> str | None:
     """A container's default DNS name if ``take_over`` must register it; otherwise None."""
+    # A named namespace whose resolv.conf lists our DNS server gets the namespace's name.
     name = containers.files.namespace_using_dns(ident) if names_lost else None
     if names_were_off and not containers.names.records_of(ident) and netns_lookup.is_reference(ident):
         return parse_container(ident).hostname  # the id specifies a namespace, from which the name follows

@@ -103,12 +103,14 @@ class KernelCache:
         if question is None or question.rtype not in (A, AAAA) or endpoint is None:
             return
         key = CacheKey(endpoint.index, client.packed, question.name, question.rtype)
+        # Any other known question is stored already, or cannot be cached.
         if key in self._outdated or (key not in self._known and self._make_room()):
             self._renew(key)
 
     # -- invalidation; the first three methods implement ``names.directory.Watcher``
 
     def records_changed(self, address: int, names: Iterable[bytes]) -> None:
+        # ``_by_label`` has only a name's ``leading_labels``, such as ``db`` for ``db.shop``.
         labels = {label for name in names for label in leading_labels(name)} if self._known else ()
         # An answer is affected if it depends on a changed name, and its client can reach the address.
         if keys := [key for label in labels for key in self._by_label.get(label, ())]:
@@ -118,9 +120,11 @@ class KernelCache:
     def ipv6_changed(self) -> None:
         """Invalidate the AAAA answers in which a container has gained or lost IPv6."""
         has_ipv6 = self._names.has_ipv6
-        of_ipv6 = ((key, basis) for key, basis in self._known.items() if key.rtype == AAAA)
         self._invalidate(
-            key for key, basis in of_ipv6 if basis.with_ipv6 != tuple(filter(has_ipv6, basis.addresses))
+            key
+            for key, basis in self._known.items()
+            # ``with_ipv6``: the ``addresses`` that had IPv6 when the answer was computed
+            if key.rtype == AAAA and basis.with_ipv6 != tuple(filter(has_ipv6, basis.addresses))
         )
 
     def preference_changed(self) -> None:
@@ -168,7 +172,10 @@ class KernelCache:
         return RETRY_DELAY if self._outdated else None
 
     def _renew(self, key: CacheKey) -> None:
-        """Store the current answer to a question, or delete the old answer if the kernel cannot give it."""
+        """Store the current answer to a question, or delete the old answer if the kernel cannot give it.
+
+        Afterwards, the question is in one of the three states, or is forgotten because its client is gone.
+        """
         self._forget(key)
         endpoint = self._locate(IPv4Address(key.client))
         if endpoint is None or endpoint.index != key.ifindex:  # the client is gone
@@ -182,6 +189,7 @@ class KernelCache:
         if reply is Verdict.WAIT:  # a new daemon does not know the answer yet
             self._outdated.add(key)
         was_stored = False
+        # ``is_repeatable``: the name exists, and every query for it gets the same records.
         if isinstance(reply, bytes) and basis.is_repeatable:
             was_stored = self._store(key, reply, basis)
         if not was_stored:
@@ -210,6 +218,7 @@ class KernelCache:
         """Evict idle questions if the cache is full, and return whether another question fits."""
         if len(self._known) >= MAX_ANSWERS and time.monotonic() >= self._evicted_at + EVICTION_PAUSE:
             self._evicted_at, idle = time.monotonic(), self._maps().idle_seconds()
+            # ``idle`` lists only stored answers, so outdated and uncached questions are always evicted.
             unused = [key for key in self._known if key not in idle or idle[key] >= IDLE_SECONDS]
             for key in unused:
                 self._forget(key)

@@ -2,6 +2,9 @@
 
 Received bytes go to the mesh. Bytes to send are pulled from the mesh only as fast as the socket accepts them,
 so while a socket is full, the mesh can merge the updates that wait for it.
+
+Here, a link is any TCP connection, even during its handshake, and a ``LinkId`` is its number. Calls take this
+path, in both directions: asyncio, ``_Link`` (one connection), ``Links`` (all of them), ``LinkHandler``.
 """
 
 import asyncio
@@ -86,7 +89,10 @@ class Links:
             raise UserError(_cannot_listen(error, host, port), 409) from error
 
     async def closed(self) -> None:
-        """Wait a moment until the other ends have read why their connections are closed."""
+        """Wait a moment until the other ends have read why their connections are closed.
+
+        This closes nothing itself: it waits for earlier calls of ``close_link`` with a final message.
+        """
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(CLOSE_DELAY):
                 while self._closing:

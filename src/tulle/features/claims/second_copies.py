@@ -1,5 +1,5 @@
-"""Cuts off *second copies*: containers that run although another host owns their data, or their copy is
-outdated.
+"""Cuts off *second copies*: containers that run although another host owns their data, or although their
+local data is outdated.
 
 tulle cannot refuse every start, as at boot or in a partition. It does not stop such a container, but
 withdraws its DNS names and published ports, and blocks its connections with nftables rules in its network
@@ -23,7 +23,11 @@ from tulle.resources.containers.data_owners import Obstacle
 
 
 class SecondCopies:
-    """Tracks this host's second copies. ``refresh`` rebuilds the record of the container with a given ID."""
+    """Tracks this host's second copies, and blocks their network namespaces.
+
+    ``ledger`` has the claims of all hosts. ``observer`` describes this host's containers with their mounts.
+    ``refresh`` rebuilds the record of the container with a given ID, from which its names and ports follow.
+    """
 
     def __init__(
         self, core: Core, ledger: Ledger, observer: Observer, refresh: Callable[[str], None]
@@ -34,7 +38,8 @@ class SecondCopies:
         self._blocked: dict[str, Container] = {}
         """The network namespaces that this daemon has blocked, by namespace ID."""
         self._maybe_blocked: dict[str, Container] = {}
-        """The namespaces that the previous daemon may have blocked."""
+        """The namespaces that the previous daemon may have blocked: those of all containers with data.
+        ``_reconcile`` unblocks and forgets each namespace that has no second copy."""
         self.check = Check("the block of second copies", self._reconcile)
 
     def start(self) -> None:
@@ -47,9 +52,10 @@ class SecondCopies:
         if not (project := project_of(container)) or not self._ledger.of(project).claims:
             return None
         local = self._observer.current(container)
-        if self._observer.is_tolerated(local):
+        if self._observer.is_tolerated(local):  # it already ran under 0.16, which saw no data in it
             return None
-        if container.network_of and self.shields_sidecars(self._network_owner(container)):
+        is_sidecar = bool(container.network_of)
+        if is_sidecar and self.shields_sidecars(self._network_owner(container)):
             return None
         return self._ledger.of(project).obstacle(self._ledger.me, local)
 
@@ -58,7 +64,7 @@ class SecondCopies:
         service.
 
         A sidecar (``network_mode: service:NAME``) shares the container's network namespace. Cutting the
-        sidecar off would cut off the owner too, and an owner must always serve.
+        sidecar off would cut off the container too, and the host that owns a service must always serve it.
         """
         return self._ledger.of(project_of(container)).is_owner(self._ledger.me, container.labels.service)
 
@@ -75,8 +81,9 @@ class SecondCopies:
         copies = {each.id: each for each in running if self.obstacle(each)}
         if copies:
             self._copies[project] = copies
-        for container_id in before.keys() ^ copies.keys():
-            self._refresh(self._network_owner(copies.get(container_id) or before[container_id]).id)
+        for container_id in before.keys() ^ copies.keys():  # it has become a second copy, or no longer is one
+            changed = copies.get(container_id) or before[container_id]
+            self._refresh(self._network_owner(changed).id)
         if copies or before:
             self.check.request()
 
@@ -84,10 +91,14 @@ class SecondCopies:
         return [container for copies in self._copies.values() for container in copies.values()]
 
     def _network_owner(self, container: ContainerInfo) -> ContainerInfo:
+        """For a sidecar, the container whose network namespace it uses; otherwise the container itself."""
         return self._inventory.network_owner(container) or container
 
     def _namespaces(self, containers: Iterable[ContainerInfo]) -> dict[str, Container]:
-        """The network namespaces in which these containers have tulle endpoints, by namespace ID."""
+        """The network namespaces in which these containers have tulle endpoints, by namespace ID.
+
+        A namespace is left out until the engine has reported its name or file (``reference``).
+        """
         endpoints = (
             endpoint
             for each in map(self._network_owner, containers)

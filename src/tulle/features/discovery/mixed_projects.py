@@ -27,8 +27,11 @@ def shared_service_names(directory: Directory, endpoints: EndpointIndex) -> dict
     projects = defaultdict[str, set[str]](set)
     for address, at_address in endpoints.by_address.items():
         for endpoint in at_address:
-            names = (when_ready(key.hostname.lower()) for key in directory.at(address) if endpoint.has(key))
-            if endpoint.project and endpoint.name in names:
+            # ``endpoint.name`` is the service name in the container's record. It applies only while DNS has
+            # that name for the container, ready or not: ``when_ready`` strips the prefix ``_unhealthy.``.
+            own_entries = (key for key in directory.at(address) if endpoint.has(key))
+            dns_names = (when_ready(key.hostname.lower()) for key in own_entries)
+            if endpoint.project and endpoint.name in dns_names:
                 projects[endpoint.name].add(endpoint.project)
     return {name: found for name, found in projects.items() if len(found) > 1}
 
@@ -46,8 +49,10 @@ def mixed_projects(
     queried, in DNS wire form. ``names_for`` returns the DNS names that a container sees.
     """
     for name, projects in sorted(shared.items()):
-        service, registered = name.partition(".")[0], wire_form(name)
-        bare_name = wire_form(f"{service}.{domain}")  # what a lookup of just the service asks for
+        # For example, ``name`` is web.proxy.DOMAIN: the service web on the network proxy. A lookup of just
+        # "web" asks for web.DOMAIN, and ``find`` tells which network's name answers that for a container.
+        service, full_name = name.partition(".")[0], wire_form(name)
+        bare_name = wire_form(f"{service}.{domain}")
         affected = [
             container.shown
             for container in containers
@@ -55,9 +60,9 @@ def mixed_projects(
             and container.labels.service.lower() != service
             and (names := names_for(container)) is not None
             and not names.is_reserved(bare_name)  # if reserved, it gets only its own project's containers
-            and names.find(bare_name).registered == registered
+            and names.find(bare_name).registered == full_name
         ]
-        if affected or registered in looked_up:
+        if affected or full_name in looked_up:
             zone = name.removesuffix(domain).removeprefix(service).strip(".")
             yield Unapplied(
                 f"the name {service} on {f'the network {zone}' if zone else 'the shared network'}",

@@ -3,6 +3,10 @@
 The DNS servers of a container's own host are usually on its loopback or its LAN, so queries to them would
 bypass the gateway, and reveal every name that the container looks up. Instead, the daemon relays the query by
 RPC to the gateway's daemon, which asks its own host's servers. If that fails, the container gets SERVFAIL.
+
+An *internet gateway* is an egress gateway for all destinations, and may have several hosts. For each network
+with one, ``EgressGateways.to_internet`` has the hosts whose check does not fail, the active host first.
+``Endpoints.beside`` returns all endpoints in a container's network namespace, one for each of its networks.
 """
 
 import asyncio
@@ -113,8 +117,8 @@ class GatewayDns:
         ``resolvers``."""
         if not self.may_apply(container):
             return False
-        # After `container attach`, a Docker container keeps its default route on Docker's bridge, so it uses
-        # no gateway.
+        # ``DOCKER`` means connected by `container attach` or the API proxy, not by the network driver. Such a
+        # container keeps its default route on Docker's bridge, so it uses no gateway.
         if all(endpoint.engine == DOCKER for endpoint in self._endpoints.beside(container)):
             return False
         # ``ALWAYS``, the local resolvers of Docker and tulle, are among the resolvers of every container.
@@ -134,10 +138,10 @@ class GatewayDns:
                 return None  # only Docker can answer
         elif server is not None and not self._is_hosts_server(server):
             return None  # the user chose this server, and the container's routes apply to it
-        hosts: Sequence[PeerName] | None = None
+        hosts: Sequence[PeerName] | None = None  # stays None if ``_gateway_hosts`` raises
         try:
             hosts = await self._gateway_hosts(client.container)
-            if hosts is None:
+            if hosts is None:  # the container's default route has no gateway
                 return None
             reply = await self._ask(hosts, Query(query, tcp))
             self._error = ""
@@ -155,6 +159,7 @@ class GatewayDns:
 
         None if that route has no gateway. Raises UserError and OSError.
         """
+        # The MAC address identifies the container's interface that has the default route.
         mac = await netns_lookup.run_inside(container, lambda: mac_towards(INTERNET))
         for endpoint in self._endpoints.beside(container):
             hosts = self._gateways.to_internet.get(endpoint.network.name)
@@ -186,7 +191,9 @@ class GatewayDns:
     def _is_hosts_server(self, server: IPv4Address | IPv6Address) -> bool:
         """Whether this is one of the host's DNS servers, or the local resolver of Docker or tulle."""
         behind_stub = self._resolved.current().servers if path_exists(_RESOLVED_SERVERS) else ()
-        listed = (ip_address(text.partition("%")[0]) for text in (*self._upstream.servers(), *behind_stub))
+        texts = (*self._upstream.servers(), *behind_stub)
+        listed = (ip_address(text.partition("%")[0]) for text in texts)  # without the zone, as in %eth0
+        # For a container, any other loopback address is its own, even if the host lists the same address.
         return server in ALWAYS or (not server.is_loopback and server in listed)
 
     def _is_dockers_name(self, client: Endpoint, query: bytes) -> bool:
@@ -198,16 +205,18 @@ class GatewayDns:
             return True
         name, is_swarm = question_name(query), self._core.options.plugin_v2
         container = self._core.inventory.of(client)
+        # The container's networks on which Docker has the names.
         networks = set(container.networks if container is not None else ())
         if not is_swarm:
             networks -= {endpoint.network.name for endpoint in self._endpoints.beside(client.container)}
         elif name.startswith(_SWARM_TASKS):
             return True
-        return any(name.endswith(_wire(network)) for network in networks) or any(
-            name == _wire(bridged) for bridged in self._core.dns_views.bridged_names(client)
-        )
+        if any(name.endswith(_wire(network)) for network in networks):  # NAME.NETWORK
+            return True
+        return any(name == _wire(bridged) for bridged in self._core.dns_views.bridged_names(client))
 
     async def _serve(self, query: Query) -> bytes:
+        """On the gateway's host: resolve another host's query with this host's servers."""
         if not any(self._hosts.me in hosts for hosts in self._gateways.to_internet.values()):
             raise UserError("this host is not an internet gateway", 409)
         try:

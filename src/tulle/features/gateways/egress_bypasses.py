@@ -40,7 +40,7 @@ class EgressBypasses:
         self._host_name = host_name
         self._found: dict[tuple[Gateway, str | None], list[Endpoint]] = {}
         """The endpoints that bypass a gateway, by that gateway and by the name of the network that their
-        route uses instead; None if that is no tulle network."""
+        route uses instead. That is "" for the shared network, and None if it is not a tulle network."""
         self._due = 0.0
 
     async def inspect(self, gateways: Sequence[Gateway]) -> None:
@@ -49,11 +49,12 @@ class EgressBypasses:
             return
         found: dict[tuple[Gateway, str | None], list[Endpoint]] = {}
         for endpoint in self._endpoints:
-            own = [gateway for gateway in gateways if gateway.network == endpoint.network.name]
-            for gateway, mac in zip(own, await _macs_towards(endpoint, own), strict=False):
+            of_network = [gateway for gateway in gateways if gateway.network == endpoint.network.name]
+            macs = await _macs_towards(endpoint, of_network)  # empty if the container does not run
+            for gateway, mac in zip(of_network, macs, strict=False):
                 uses_other_interface = mac not in ("", endpoint.mac)  # "": there is no route
                 if uses_other_interface and mac not in self._macs_with_gateway(gateway, endpoint, gateways):
-                    siblings = self._endpoints.beside(endpoint.container)
+                    siblings = self._endpoints.beside(endpoint.container)  # all endpoints of this container
                     network = next((sibling.network.name for sibling in siblings if sibling.mac == mac), None)
                     found.setdefault((gateway, network), []).append(endpoint)
         self._found = found

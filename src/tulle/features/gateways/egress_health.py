@@ -1,6 +1,7 @@
 """Health checks of the uplinks for which this host is an egress gateway.
 
-A check pings the gateway's check address or, without one, probes the next hop (``host/probes/uplinks.py``).
+A ``Gateway`` is what a user has declared: a destination subnet, and the hosts that route to it. A check pings
+the address ``Gateway.check`` or, without one, probes the next hop (``host/probes/uplinks.py``).
 The result is gossiped to all hosts (``gateway_reports``), but only after ``RESULT_THRESHOLD`` equal results
 in a row, so that one lost packet causes no failover.
 
@@ -33,7 +34,7 @@ RESULT_THRESHOLD = 3
 """Consecutive equal results that change the report. A needless failover would break open connections."""
 
 _KIND, _KEY = "daemon", "gateway-routes"
-_Ranks = dict[str, RouteRank]
+_Ranks = dict[str, RouteRank]  # the best rank so far, by destination subnet
 BEST_ROUTES = RecordKind(_KIND, json_of(_Ranks), key=_KEY)
 
 
@@ -62,6 +63,7 @@ class EgressHealth:
         self._me = me
         self._reports = reports
         self._next_hops: Mapping[Gateway, NextHops] = {}
+        """The prober of each gateway that has no check address. It remembers the best rank."""
         self._results: Mapping[Gateway, deque[str]] = {}
         """The latest results of each gateway: what is wrong, or "" for a check that passed."""
 
@@ -69,10 +71,13 @@ class EgressHealth:
         """Check each of these once. Raises OSError."""
         unpinged = [gateway for gateway in gateways if not gateway.check]
         ranks, self._ranks_before_reboot = self._ranks_before_reboot, {}
+
+        def new_prober(gateway: Gateway) -> NextHops:
+            return NextHops(gateway.subnet, best_rank=ranks.get(str(gateway.subnet), LOWEST_RANK))
+
+        # Keep the state of known gateways, add new gateways, and forget removed gateways.
         self._next_hops = {
-            gateway: self._next_hops.get(gateway)
-            or NextHops(gateway.subnet, ranks.get(str(gateway.subnet), LOWEST_RANK))
-            for gateway in unpinged
+            gateway: self._next_hops.get(gateway) or new_prober(gateway) for gateway in unpinged
         }
         self._results = {
             gateway: self._results.get(gateway, deque(maxlen=RESULT_THRESHOLD)) for gateway in gateways
@@ -80,7 +85,7 @@ class EgressHealth:
         found = await asyncio.to_thread(self._probe_next_hops) if unpinged else {}
         found |= await _ping([gateway for gateway in gateways if gateway.check])
         for gateway, problem in found.items():
-            self._record(gateway, self._obstacle or problem)
+            self._add_result(gateway, self._obstacle or problem)
         self._store_ranks()
 
     def _store_ranks(self) -> None:
@@ -93,8 +98,10 @@ class EgressHealth:
         attached = attached_subnets()
         return {gateway: hops.problem(attached) for gateway, hops in self._next_hops.items()}
 
-    def _record(self, gateway: Gateway, problem: str) -> None:
-        results, subject = self._results[gateway], gateway.subject(self._me)
+    def _add_result(self, gateway: Gateway, problem: str) -> None:
+        """Add a result, and publish it if it is stable and new. Without a report, a gateway is healthy."""
+        results = self._results[gateway]
+        subject = gateway.subject(self._me)  # the key of this host's report about this gateway
         results.append(problem)
         reported = self._reports.about(subject)
         if results.count(problem) == RESULT_THRESHOLD and problem != (reported.problem if reported else ""):

@@ -107,8 +107,12 @@ class PodRange:
         return found
 
     async def _reconcile(self) -> float | None:
+        """Read the cluster's ranges if that is due, apply a requested range, and get a ring if needed.
+
+        Returns the seconds until an early retry, or None to wait for a change or the regular interval.
+        """
         config_map = self._nodes.registry.only
-        if config_map is None or not self._nodes.is_current:
+        if config_map is None or not self._nodes.is_current:  # a watch of the API server is not up to date
             return None
         request = config_map.data.get(registry.NEW_RANGE_ENTRY, "")
         interval = _PROBLEM_INTERVAL if self.problems() else _INTERVAL
@@ -120,7 +124,8 @@ class PodRange:
             await self._read_cluster()
         wanted = await self._usable_request(config_map)
         # While the cluster's ranges are unreadable, a request is ignored: it may overlap the Services.
-        if wanted not in (None, self._range) and self._unreadable is None:
+        wants_other_range = wanted not in (None, self._range)
+        if wants_other_range and self._unreadable is None:
             await self._discard_state_and_restart(f"the pod range changes from {self._range} to {wanted}")
             return None
         self._handled_request = request
@@ -168,16 +173,17 @@ class PodRange:
 
         ``may_replace``: the user has asked for this range, so a ring of another range is outdated.
         """
-        options, whole = self._core.options, network_range(self._range)
+        options, bounds = self._core.options, network_range(self._range)
         stored_ring = registry.ring_in(config_map)
-        if stored_ring is not None and stored_ring.range == whole:
+        if stored_ring is not None and stored_ring.range == bounds:
             self._core.addresses.adopt_ring(stored_ring)
             return None
         if stored_ring is not None and not may_replace:
             log.info("another node has created the IPAM ring, with another range; starting again")
             self._core.restart()
             return None
-        # ``launch`` makes a node an observer, which does not vote, if the ring is to be created here.
+        # Outside Kubernetes, hosts vote on the first ring. If the ConfigMap decides instead, ``launch`` makes
+        # each node an observer, which does not vote. ``chosen_bootstrap`` tells that from a user's choice.
         is_observer_by_default = options.ipalloc_init == Observer() and options.chosen_bootstrap is None
         if not is_observer_by_default:
             return None  # the ring comes from hosts that do not read the ConfigMap
@@ -187,7 +193,8 @@ class PodRange:
         remaining = self._started + FORMER_RING_WAIT - now().mono
         if stored_ring is None and remaining > 0 and self._nodes.others_have_network:
             return remaining
-        ring = Ring(*whole).divide(self._nodes.reachable() & announced.keys())
+        first_owners = self._nodes.reachable() & announced.keys()
+        ring = Ring(*bounds).divide(first_owners)  # each gets a part of the range
         if await self._nodes.write_ring(ring, config_map):
             log.info("created the IPAM ring for %s", self._range)
         return None  # the watch reports the winning ring, which the next call adopts

@@ -33,12 +33,18 @@ from tulle.problems import Code, Problem, limited
 INTERVAL = 2.0
 """Seconds between two checks while networks overlap."""
 PACE = 0.05
+"""The minimum seconds between two checks that changes have requested."""
 CONNECT_TIMEOUT = 20.0
 """Seconds for which a new container waits for its address."""
 _MAX_SHOWN = 5
 
 
 class OverlappingNetworks(Feature):
+    """Chooses the winners, and makes nftables, the published ports and the gateways follow them.
+
+    ``address in self._overlaps`` tests whether an address is in the subnets of several networks.
+    """
+
     def __init__(self, core: Core, ports: PublishedPorts, gateways: Gateways, state: OverlapState) -> None:
         self._core, self._kernel, self._node = core, core.kernel, core.runner.node
         self._ports, self._gateways = ports, gateways
@@ -53,7 +59,7 @@ class OverlappingNetworks(Feature):
         self._is_started = False
         """False while a starting daemon adopts existing containers: the check does not run yet."""
         self._check = Check("the separation of overlapping networks", self._reconcile, pace=PACE)
-        self._kernel.routed.narrow_by(self._egress)
+        self._kernel.routed.narrow_by(self._egress)  # for overlapping subnets, the firewall asks this feature
 
     async def prepare(self) -> None:
         self.networks_changed()
@@ -158,7 +164,8 @@ class OverlappingNetworks(Feature):
                 break
             if subnet.overlaps(network.range):
                 foreign_subnets.append(subnet)
-        return overlaps.Sources(self._core.networks.channel.number(network), own, foreign, foreign_subnets)
+        number = self._core.networks.channel.number(network)
+        return overlaps.Sources(network=number, own=own, foreign=foreign, foreign_subnets=foreign_subnets)
 
     # -- the kernel
 
@@ -172,7 +179,7 @@ class OverlappingNetworks(Feature):
         # 2. Let published ports and gateways follow the winners.
         self._shared.winners = self._winners
         self._ports.controller.changed()
-        self._gateways.write_served()
+        self._gateways.write_served()  # tells eBPF the network of each address that a gateway serves
         # 3. Delete the former winners' conntrack and neighbour entries, and unblock the addresses.
         # The published ports must have followed first, or they would create such entries again.
         if self._moving and await self._ports.controller.catch_up():
@@ -194,15 +201,17 @@ class OverlappingNetworks(Feature):
         """
         has_rivals = self._overlaps.rivals_of  # true for a network whose subnet overlaps another
         local = self._local_uses()
-        with_egress = list(filter(has_rivals, self._gateways.gateways.own_networks()))
-        named = [use for network in with_egress for use in self._named_on(network)]
+        # The overlapping networks whose egress gateway this host is, and their containers on all hosts.
+        gateway_networks = list(filter(has_rivals, self._gateways.gateways.own_networks()))
+        gateway_users = [use for network in gateway_networks for use in self._named_on(network)]
         backends = self._ports.planner.uses()
-        uses = [use for use in (*local, *named, *backends) if use.address in self._overlaps]
+        uses = [use for use in (*local, *gateway_users, *backends) if use.address in self._overlaps]
         before = self._winners
-        winners = self._winners = Winners(uses, filter(has_rivals, self._gateways.served()))
+        default_winners = filter(has_rivals, self._gateways.served())  # with a gateway or VPN clients here
+        winners = self._winners = Winners(uses, default_winners)
         for address in {*before.used, *winners.used}:
             former, winner = before.of(address), winners.of(address)
-            if former is not None and winner not in (None, former):
+            if former is not None and winner is not None and winner != former:
                 self._moving.add(address)
         # An address also moves if its neighbour entry is for another network than the winner. Such an entry
         # may date from before the overlap, or from a previous daemon.
@@ -210,13 +219,14 @@ class OverlappingNetworks(Feature):
             winner = winners.of(address) if address in self._overlaps else None
             if winner is not None and self._core.networks.channel.number(winner) != number:
                 self._moving.add(address)
-        return bool(with_egress) or any(use not in local for use in backends)
+        return bool(gateway_networks) or any(use not in local for use in backends)
 
     async def _write(self, sources: Sequence[overlaps.Sources]) -> None:
         bridge = self._kernel.bridge
         await self._table.want(overlaps.table(bridge.name, bridge.mac, sources, self._moving))
 
     def problems(self) -> list[Problem]:
+        """A problem for each use that has lost its address to another network's earlier use."""
         found = (
             Problem(
                 Code.NETWORKS_OVERLAP,

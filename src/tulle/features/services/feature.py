@@ -21,7 +21,16 @@ MAX_PROBLEMS = 10
 
 
 class Services(Feature):
-    """``port_refusal`` is the ``refuses_start`` of the published ports."""
+    """Connects the hooks of ``Feature`` to four parts:
+
+    - ``Directory`` collects the hosts, containers and claims of each service.
+    - ``Pinning`` enforces the label ``tulle.hosts``.
+    - ``SingleServices`` tracks the services that ``project up`` has started here because no other host seemed
+      to have them, and reports those that run twice by accident.
+    - ``ServiceStatus`` reports the services that run nowhere.
+
+    ``port_refusal`` returns why the published ports would refuse a container's start; "" if they would not.
+    """
 
     def __init__(self, core: Core, port_refusal: Callable[[ContainerInfo], str]) -> None:
         self._inventory, self._directory, self._port_refusal = core.inventory, Directory(core), port_refusal
@@ -51,6 +60,7 @@ class Services(Feature):
         return list(self._pinning.unapplied(self._inventory.active()))
 
     async def report(self, report: Report) -> Report:
+        """Add to each disconnected host the services that it last ran. ``host.name`` is its peer ID."""
         hosts = [
             host
             if host.connected

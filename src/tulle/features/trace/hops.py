@@ -3,6 +3,9 @@
 Frames take the link to that host, a direct path from NAT traversal, or a route through other hosts (``via``).
 The result is a ``Hop``, which is read from this host's status report. ``here`` and ``there`` are the names of
 the two hosts.
+
+In the report, the ``name`` of a host is its peer ID, and ``router`` is this host. ``router.connections`` has
+failed dials as well as links. The ``attrs`` of a link or path describe its transport (``attrs.name``).
 """
 
 import asyncio
@@ -29,7 +32,8 @@ from tulle.report.schema import ConnectionAttrs, Report, nicknames
 from tulle.trace.facts import Hop, PortAnswer
 
 NOT_MEMBERS = ("revoked", "excluded")
-"""The states of hosts that are no longer members."""
+"""The states of hosts that are no longer members. A revoked host must be reset before it can return. An
+excluded host was admitted during another host's revocation, and only needs to be admitted again."""
 SECONDS = 1.0
 """How long to wait for the reply to a probe, and to watch which firewall rules drop packets."""
 
@@ -64,6 +68,7 @@ class Hops:
         reason = direct_path.reason if direct_path is not None else ""
         if link is not None:
             reason = link.attrs.reason or link.reason or link.info or reason
+        # The next host on the route; ``peer`` itself if there is no route.
         via = next((route.via for route in router.unicast_routes if route.dest == peer), peer)
         is_relayed = via != peer
         is_pending = link is not None and link.state == "pending"  # connected, but no frames pass
@@ -74,6 +79,7 @@ class Hops:
         if not is_relayed:
             rejected = link is not None and link.failure == DialFailure.REJECTED
             return await self._unreachable(report, peer, there, reason, rejected)
+        # The frames are relayed, so the hop has the transport of the link to the relay.
         hop = _working_hop(here, there, links[via].attrs if via in links else ConnectionAttrs())
         hop = msgspec.structs.replace(hop, via=names.get(via) or via, via_peer=via)
         if direct_path is not None and direct_path.sealed:  # encrypted from end to end
@@ -82,7 +88,8 @@ class Hops:
         # only after a failure. A dial that is merely under way may have been caused by this trace's packets.
         # A ``direct_path`` that is listed here has not become direct.
         has_failed = direct_path is not None or is_pending or (link is not None and link.failure)
-        if router.idle_peers and not has_failed:
+        is_partial_mesh = bool(router.idle_peers)
+        if is_partial_mesh and not has_failed:
             return msgspec.structs.replace(hop, on_demand=True)
         return msgspec.structs.replace(hop, advice=advice)
 
@@ -118,24 +125,24 @@ class Hops:
             name = there if expelled == peer else here
             problem = f"{name} was expelled from the cluster with `host revoke`"
             reset = RESET_NODE if report.kubernetes else f"run `tulle cluster leave --force` on {name}"
-            before = f"{reset}, and " if states[expelled] == "revoked" else ""
-            advice = f"if {name} should return, {before}launch it with the current password or a join token"
+            first = f"{reset}, and " if states[expelled] == "revoked" else ""
+            advice = f"if {name} should return, {first}launch it with the current password or a join token"
         elif rejected:
             problem, advice = f"{there} answers, but the two do not connect: {reason}", ""
         elif address is None:
             problem = f"{there} cannot be reached, and its address is not known"
             advice = _how_to_start(report, host)
         else:
-            pinged, state = await _ping_and_connect(address)
+            answers_ping, port_state = await _ping_and_connect(address)
             # If the host is connected, its daemon runs. A closed port must then belong to a NAT router.
-            is_behind_nat = _is_connected(report, peer) and state == "closed"
-            if state == "open" or is_behind_nat:
+            is_behind_nat = _is_connected(report, peer) and port_state == "closed"
+            if port_state == "open" or is_behind_nat:
                 problem = f"the daemon of {there} accepts connections, but does not take part in the cluster"
                 why = reason or "it may hang, or have too much to do"
                 advice = f"see `tulle status` on {there}, and its log: {why}"
-            elif state == "closed":
+            elif port_state == "closed":
                 problem, advice = f"no daemon runs on {there}", _how_to_start(report, host)
-            elif pinged:
+            elif answers_ping:
                 port = f"TCP port {address[1]}"
                 problem = f"{there} answers ping, but not on {port}: a firewall drops it"
                 advice = f"open {port} to {there}"

@@ -28,14 +28,26 @@ def labelled_at(container: ContainerInfo, address: str, port: int = 0) -> Labell
     """
     labels = container.labels
     service = "-".join(filter(None, (labels.service, labels.project)))
-    own, known = own_labels(container), container.all_labels
+    own, all_labels = own_labels(container), container.all_labels
     # Traefik's constraints can select by any label, so the other labels are passed on too, if they are known.
-    others = known and {key: value for key, value in known.items() if key not in own}
-    return Labelled(service or container.shown, address, own, labels.project, port, others)
+    others = None
+    if all_labels is not None:
+        others = {key: value for key, value in all_labels.items() if key not in own}
+    return Labelled(
+        name=service or container.shown,
+        address=address,
+        labels=own,
+        project=labels.project,
+        port=port,
+        other_labels=others,
+    )
 
 
 def inherited_labels(container: ContainerInfo) -> Unapplied | None:
-    """The warning for a container whose only ``traefik.*`` labels come, or may come, from its image."""
+    """The warning for a container whose only ``traefik.*`` labels come, or may come, from its image.
+
+    A label's origin is ``undecided`` while the image has not been read, or if it cannot be read (``error``).
+    """
     labels = container.labels
     if not any(key.startswith(PREFIX) for key in [*labels.inherited, *labels.undecided]):
         return None
@@ -71,11 +83,18 @@ def blocked_port(labelled: Labelled, rules: Rules | NoPolicy, matches: Callable[
 
 
 def _server_ports(labelled: Labelled) -> Iterator[tuple[str, int]]:
-    """The ports of the container to which Traefik connects, with "tcp" or "udp"."""
+    """The ports of the container to which Traefik connects, with "tcp" or "udp".
+
+    They are read from the configuration that Traefik would get, for example::
+
+        {"http": {"services": {"web": {"loadbalancer": {"servers": [{"url": "http://10.32.0.5:80"}]}}}}}
+
+    The servers of "tcp" and "udp" have an "address" instead of a "url".
+    """
     for protocol, kinds in configuration([labelled]).items():
         for service in kinds.get("services", {}).values():
             for server in service.get("loadbalancer", {}).get("servers", ()):
                 location = server.get("url", server.get("address", ""))
-                _, is_ours, port = location.partition(f"{labelled.address}:")
-                if is_ours and port.isdecimal():
+                _, own_address, port = location.partition(f"{labelled.address}:")  # "" for another server
+                if own_address and port.isdecimal():
                     yield "udp" if protocol == "udp" else "tcp", int(port)

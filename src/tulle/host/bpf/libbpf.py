@@ -2,6 +2,9 @@
 
 libbpf is a small system library (package ``libbpf1``) that loads compiled programs into the kernel and
 attaches them. It acts in the network namespace of the calling thread.
+
+The structures have the field names of the C headers. ``sz`` is the size of the structure, by which libbpf
+knows which fields the caller has. ``tail`` is not in the headers: it is the padding at the end.
 """
 
 import ctypes
@@ -167,7 +170,7 @@ class LibBpf:
                 f"the library libbpf.so.1 (package libbpf1) cannot be used: {error}"
             ) from error
         self.warnings: deque[str] = deque(maxlen=_MAX_WARNINGS)
-        self._printer = _PRINT(self._print)
+        self._printer = _PRINT(self._print)  # ctypes frees a callback to which nothing refers
         self._library.libbpf_set_print(self._printer)
 
     def call(self, name: str, *arguments: Any) -> int:

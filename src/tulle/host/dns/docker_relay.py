@@ -51,12 +51,12 @@ class _Channel:
         self.container = container
         self.socket: socket.socket | None = None
         self.pending: dict[bytes, _Pending] = {}
-        self.in_use = True  # it has had a query since the last sweep
+        self.had_query = True  # since ``_serve`` last checked
         self._last_id = 0
 
     def add(self, pending: _Pending) -> bytes:
         """Returns its new id."""
-        self.in_use = True
+        self.had_query = True
         while True:
             self._last_id = (self._last_id + 1) % _IDS
             if (new_id := self._last_id.to_bytes(2)) not in self.pending:
@@ -104,8 +104,8 @@ class DockerRelay:
             asyncio.get_running_loop().add_reader(channel.socket, self._receive, channel, channel.socket)
             for new_id, pending in list(channel.pending.items()):
                 self._send(channel, new_id, pending.query)
-            while channel.in_use or channel.pending:
-                channel.in_use = False
+            while channel.had_query or channel.pending:
+                channel.had_query = False
                 await asyncio.sleep(_SWEEP_INTERVAL)
                 oldest = time.monotonic() - TIMEOUT
                 channel.pending = {key: kept for key, kept in channel.pending.items() if kept.since > oldest}
@@ -115,9 +115,10 @@ class DockerRelay:
             self._close(channel)
 
     def _send(self, channel: _Channel, new_id: bytes, query: bytes) -> None:
+        """Send a pending query under its new id. If the socket is not open yet, ``_serve`` sends it later."""
         try:
             if channel.socket is not None:
-                channel.socket.send(new_id + query[2:])
+                channel.socket.send(new_id + query[2:])  # the id is the first two bytes of a DNS message
         except OSError:  # for example while Docker restarts
             self._close(channel)
 
@@ -130,10 +131,11 @@ class DockerRelay:
             except OSError:
                 self._close(channel)
                 return
-            pending = channel.pending.get(reply[:2])
+            new_id = reply[:2]
+            pending = channel.pending.get(new_id)
             if pending is not None and _is_reply(reply, pending.query):
-                del channel.pending[reply[:2]]
-                pending.send(answer_to(pending.query, reply))
+                del channel.pending[new_id]
+                pending.send(answer_to(pending.query, reply))  # restores the client's id
             if not channel.pending:
                 return
 
@@ -152,7 +154,8 @@ class DockerRelay:
 
 
 def _connect() -> socket.socket:
-    made = unredirected_socket(4, socket.SOCK_DGRAM)
+    """A socket to Docker's resolver that tulle's DNS redirection ignores. Run this inside the container."""
+    made = unredirected_socket(version=4, kind=socket.SOCK_DGRAM)
     try:
         enlarge_buffer(made)
         made.connect((str(DOCKER_RESOLVER), PORT))

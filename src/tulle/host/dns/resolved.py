@@ -34,8 +34,8 @@ _ASKS_LOOPBACK_SINCE = 252
 class _Fingerprint(NamedTuple):
     """Changes whenever the settings of systemd-resolved do, and is cheaper to read than resolvectl."""
 
-    link: tuple[int, int]
-    """The index of the bridge, and the size of the file with its settings."""
+    bridge: tuple[int, int]
+    """The index of the bridge, and the size of the file in which systemd-resolved stores its settings."""
     upstream_servers: bytes
     """The content of systemd-resolved's resolv.conf, which lists the servers of all links."""
 
@@ -55,15 +55,16 @@ class Resolved:
 
     def __init__(self, bridge: str, server: IPv4Address, domain: str) -> None:
         self._bridge = bridge
-        self._settings = {
-            "domain": f"~{domain.rstrip('.')}",
+        self._settings = {  # each resolvectl command with its value
+            "domain": f"~{domain.rstrip('.')}",  # ~ routes queries, but adds no search domain
             "default-route": "no",
             "dnssec": "no",
             "dnsovertls": "no",
         }
-        self.server: IPv4Address | None = server
+        self.server: IPv4Address | None = server  # None: the bridge has the domain, but no server
         self._reconciled: _Fingerprint | None = None
-        """The ``_fingerprint`` when the settings were last known to be right; None: check them."""
+        """The ``_fingerprint`` when the settings were last known to be right; None: check them.
+        While ``needs_fallback`` is set, it is right that the bridge has no settings."""
         self.needs_fallback = False
         """Whether the bridge has no settings, because they would turn the fallback servers off."""
 
@@ -73,6 +74,7 @@ class Resolved:
         return self._reconciled is not None and not self.needs_fallback
 
     async def differences(self, _complete: bool) -> list[Difference]:
+        """The repair that is needed, if any: ``configure``, or ``revert`` to keep the fallback servers."""
         fingerprint = self._fingerprint()
         if self._reconciled == fingerprint:
             return []
@@ -80,8 +82,8 @@ class Resolved:
             self._reconciled, self.needs_fallback = None, False
             return []
         needs_fallback = await asyncio.to_thread(_relies_on_fallback, self._bridge)
-        is_intact = self._reconciled is not None and self._reconciled.link == fingerprint.link
-        if is_intact and needs_fallback == self.needs_fallback:  # only other links have changed
+        bridge_is_unchanged = self._reconciled is not None and self._reconciled.bridge == fingerprint.bridge
+        if bridge_is_unchanged and needs_fallback == self.needs_fallback:  # only other links have changed
             self._reconciled = fingerprint
             return []
         self._reconciled, self.needs_fallback = None, needs_fallback

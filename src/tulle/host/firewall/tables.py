@@ -96,7 +96,11 @@ class OwnTables:
         await asyncio.to_thread(self._remove_stale)
 
     async def changed(self, complete: bool) -> list[Difference]:
-        """The wanted tables that another process has changed."""
+        """The tables that were set with ``OwnedTable.want``, and that another process has changed.
+
+        This is the part of ``differences`` that ignores stale tables. An owner that has called ``write``
+        instead of ``want`` restores its table itself.
+        """
         found = []
         for owned in [owned for owned in self._owned.values() if owned.wanted]:
             found += await owned.differences(complete, partial(asyncio.to_thread, owned.restore))
@@ -117,12 +121,17 @@ class OwnTables:
         return _present([Lifetime.WHILE_WANTED]) - needed_before - self._needed()
 
     def _needed(self) -> set[Table]:
+        """The tables that are not stale: inherited tables, and those in which an owner expects rules.
+
+        A table stops being inherited here, once its new owner has written or removed it.
+        """
         owned = list(self._owned.values())
         self._inherited = self._inherited - {each.table for each in owned if each.was_written}
         return self._inherited | {each.table for each in owned if each.is_in_use()}
 
     def _remove_stale(self) -> None:
         for table in self._stale():
+            # This runs in a thread. ``if_unused`` spares a table that its owner has written meanwhile.
             self._owned.get(table, OwnedTable(table)).remove(if_unused=True)
 
 

@@ -52,7 +52,7 @@ class ReceiveLoop:
         now = time.monotonic()
         pause, self._last_read = now - self._last_read, now
         if not self._bulk:
-            return self._receive_singly(pause > PAUSE)
+            return self._receive_singly(stop_at_tiny=pause > PAUSE)
         self._bulk = self._receive_many()
         self._last_read = time.monotonic()
         return False
@@ -75,7 +75,7 @@ class ReceiveLoop:
             if size == stride:
                 handler.take_one(batch.buffer[:size], source)
             else:
-                batch.hold(batch.buffer[:size], stride)
+                batch.hold(batch.buffer[:size], stride)  # these datagrams become the batch's content
                 handler.take(batch, source)
             handler.release_buffers()
             if size > _MAX_SMALL:
@@ -87,6 +87,7 @@ class ReceiveLoop:
 
     def _receive_many(self) -> bool:
         """Fill several batches with one system call, for throughput. Returns whether any read was large."""
+        # The kernel writes each read into one batch's buffers (``room``). Some batches may stay unused.
         reads = self._socket.receive([batch.room for batch in self._batches])
         for batch, (size, stride, source) in zip(self._batches, reads, strict=False):
             if size:

@@ -6,6 +6,16 @@ modules only read targets.
 A target is ``busy`` while it has a dial or a connection, and is otherwise dialled when it is ``due``. Its
 ``peer`` is the host that is believed to be at the address. Its ``expected_peer`` is the host that is looked
 for there, or None at a configured address, where any host is accepted.
+
+These methods of a target end its dial or connection, and decide when it is due again:
+
+    failed        after the backoff interval
+    lost          the link was up: immediately if it was stable, otherwise after the backoff interval
+    superseded    the connection was not needed: after a first, short backoff interval
+    release       leaves ``due`` to the caller
+
+An IPv6 target *yields* if it connects before IPv4 has had its head start: it closes the connection, and dials
+again. While ``yielded_at`` is set, it does not yield a second time, because IPv4 may not work.
 """
 
 import math
@@ -52,9 +62,10 @@ class TargetStates:
         for address, target in list(self._targets.items()):
             if target.busy:
                 continue
-            if target.expected_peer is None and target.peer == wanted.get(address):
+            wanted_peer = wanted.get(address)
+            if target.expected_peer is None and target.peer == wanted_peer:
                 target.expected_peer = target.peer  # configured before, discovered now: keep its backoff
-            has_other_host = wanted.get(address) not in (None, target.expected_peer)
+            has_other_host = wanted_peer not in (None, target.expected_peer)
             if address not in wanted or has_other_host:
                 del self._targets[address]
 
@@ -107,8 +118,8 @@ class TargetStates:
     def decline(self, target: DialTarget, now: Instant, keeps_turn: bool = False) -> None:
         """A dial has connected, but the connection is not needed.
 
-        ``keeps_turn``: it was declined only because the search pauses. The attempt is then forgotten, so that
-        the search dials the target again after its pause.
+        ``keeps_turn``: it was declined only because the search for lost hosts (``search``) pauses. The
+        attempt is then forgotten, so that the search dials the target again after its pause.
         """
         if keeps_turn:
             target.last_attempt, target.yielded_at = -math.inf, None
@@ -134,14 +145,16 @@ class TargetStates:
             return
         crosses_nat = link.is_translated
         if was_up and crosses_nat and reason is not Planned.IDLE:
-            target.eager_until = now.mono + ABSENCE  # no backoff: a NAT router may be restarting
+            # The NAT router may be restarting, so retry without backoff for longer than a reboot takes.
+            target.eager_until = now.mono + ABSENCE
         if target.link is not link:
             return  # not the address's current connection
         if isinstance(reason, Planned):  # it was closed as idle or as a duplicate, which is not a failure
             target.superseded(self._rng, now.mono)
         elif was_up:
             target.lost(reason, failure, link.up_since, self._rng, now.mono)
-        elif link.hello is None and target.handshake_error:  # the earlier error says more
+        elif link.hello is None and target.handshake_error:
+            # It closed during the handshake. The error of an earlier handshake says more than ``reason``.
             target.failed(target.handshake_error, self._rng, now.mono, DialFailure.REJECTED)
         else:
             target.failed(reason, self._rng, now.mono, failure)

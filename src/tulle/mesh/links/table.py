@@ -29,8 +29,10 @@ def choose_survivor(old: Link, new: Link) -> Survivor:
     1. A stale link is replaced. The other end notices by itself that the link is dead.
     2. If the UIDs differ, two processes have one peer ID. The choice waits until it is known whether the old
        process still runs.
-    3. The connection whose address has the higher ``preference`` is kept.
-    4. The connection with the lower ``conn_uid`` is kept. If these are equal too, neither connection is kept.
+    3. The connection with the higher ``preference`` is kept. That is how much the end that dialled prefers
+       the address. This step is skipped if the peer's handshake (``hello``) has no preference.
+    4. The connection with the lower ``conn_uid`` is kept, a number that both ends derive from the handshake.
+       If these are equal too, neither connection is kept.
     """
     assert old.hello is not None
     assert new.hello is not None
@@ -51,10 +53,10 @@ class LinkTable:
     def __init__(self) -> None:
         self._all: dict[LinkId, Link] = {}
         self._up: dict[PeerName, Link] = {}
-        self._natives: set[PeerName] = set()
-        self._stale: set[PeerName] = set()
+        self._natives: set[PeerName] = set()  # the peers in ``_up`` that run tulle
+        self._stale: set[PeerName] = set()  # the peers in ``_up`` whose link was stale at ``update_stale``
         self._duplicates: dict[LinkId, Link] = {}
-        self._promoted: list[Link] = []
+        self._promoted: list[Link] = []  # duplicates that have become links, until ``take_promoted``
         self.next_deadline = math.inf
         """The earliest deadline of any connection. It can be too early, because received data extends
         timeouts."""
@@ -77,7 +79,9 @@ class LinkTable:
         ``ips`` does not list link-local addresses, so connections from those are never marked.
         """
         for link in self._all.values():
-            link.lost_address = "%" not in link.local[0] and link.local[0] not in ips
+            local_ip = link.local[0]
+            is_link_local = "%" in local_ip  # it has a zone, as in fe80::1%eth0
+            link.lost_address = not is_link_local and local_ip not in ips
         self.update_stale()
         return [link for link in self._all.values() if link.lost_address]
 

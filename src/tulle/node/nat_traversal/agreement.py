@@ -3,7 +3,7 @@
 Each end makes a key pair (X25519) and sends the public key over the mesh. The path's keys are derived (HKDF
 with SHA-256, RFC 5869) from the X25519 result, both public keys, both peer IDs, and a *proof*. The proof is a
 secret that follows from the host keys of both ends. So a relay that forwards the public keys can neither
-compute the path's keys nor impersonate an end.
+compute the path's keys nor impersonate an end. An unauthenticated cluster has no host keys, and so no proof.
 """
 
 from hashlib import sha256
@@ -34,7 +34,10 @@ def public_key(private: bytes) -> bytes:
 
 
 def common_secret(private: bytes, me: End, other: End, proof: bytes | None, purpose: bytes) -> bytes:
-    """The secret (32 bytes) that both ends compute for this purpose. ``proof`` may be None.
+    """The secret (32 bytes) that both ends compute. ``private`` is the private key for ``me.key``.
+
+    ``purpose`` is a constant label, so that different uses of the same keys get unrelated secrets. If
+    ``proof`` is None, this function does not authenticate the other end.
 
     Raises BadMessage for an invalid public key, with which an attacker could compute the secret.
     """
@@ -42,7 +45,7 @@ def common_secret(private: bytes, me: End, other: End, proof: bytes | None, purp
         shared = crypto_scalarmult(private, other.key)
     except CryptoError:
         raise BadMessage("the peer offered a public key that gives no security") from None
-    low, high = sorted((me, other), key=lambda end: end.name)
+    low, high = sorted((me, other), key=lambda end: end.name)  # both ends must hash in the same order
     context = purpose + name_bytes(low.name) + name_bytes(high.name) + low.key + high.key
     salt = sha256(purpose + (proof or b"")).digest()
     return hkdf.expand(hkdf.extract(salt, shared), context)

@@ -24,13 +24,17 @@ log = logging.getLogger(__name__)
 _STORAGE_FILES = ("etc/containers/storage.conf", "usr/share/containers/storage.conf")
 """Podman reads the first one that exists. Podman 6 then reads drop-in files."""
 _ENGINE_FILES = ("usr/share/containers/containers.conf", "etc/containers/containers.conf")
-_VARIABLES = ("CONTAINERS_", "XDG_CONFIG_HOME", "HOME")
+_VARIABLES = ("CONTAINERS_", "XDG_CONFIG_HOME", "HOME")  # the prefixes of the variables that matter
 _GRAPH_ROOT, _RUN_ROOT = "/var/lib/containers/storage", "/run/containers/storage"
 _PROGRAMS = ("podman", "conmon")
 
 
 class Storage(msgspec.Struct, frozen=True):
-    """``databases``: the directories that may have Podman's database. ``images``: its image stores."""
+    """The directories of one Podman configuration.
+
+    ``graph_root`` is Podman's term for its main data directory. ``databases``: the directories that may have
+    its database. ``images``: its image stores.
+    """
 
     graph_root: Path
     databases: tuple[Path, ...]
@@ -40,26 +44,31 @@ class Storage(msgspec.Struct, frozen=True):
 def configured(
     root: Path = Path("/"), arguments: Sequence[str] = (), environment: Mapping[str, str] | None = None
 ) -> Storage:
-    """The storage of a Podman with these arguments and variables. Raises OSError and ValueError."""
+    """The storage of a Podman with these arguments and variables. Raises OSError and ValueError.
+
+    All paths are taken as relative to ``root``. A flag overrides the files, and these override the default.
+    """
     environment = environment or {}
 
     def below_root(path: object) -> Path:
         return root / str(path).lstrip("/")
 
     def named_by(*variables: str) -> list[Path]:
+        """The files that these environment variables specify, if they are set."""
         return [below_root(environment[name]) for name in variables if environment.get(name)]
 
-    # storage.conf: the first file that exists, and then the overrides.
-    chosen = named_by("CONTAINERS_STORAGE_CONF")
-    files = [*chosen, *map(below_root, _STORAGE_FILES)]
-    sections = [next((_section(file, "storage") for file in files if path_exists(file)), {})]
-    overrides = [] if chosen else _drop_ins(root, "storage", environment)
+    # storage.conf: the first file that exists, and then the overrides. Later sections take precedence.
+    explicit_file = named_by("CONTAINERS_STORAGE_CONF")  # it also turns the drop-in files off
+    candidates = [*explicit_file, *map(below_root, _STORAGE_FILES)]
+    main_file = next((file for file in candidates if path_exists(file)), None)
+    sections = [{} if main_file is None else _section(main_file, "storage")]
+    overrides = [] if explicit_file else _drop_ins(root, "storage", environment)
     overrides += named_by("CONTAINERS_STORAGE_CONF_OVERRIDE")
     sections += [_section(file, "storage") for file in overrides if path_exists(file)]
     storage = {name: value for section in sections for name, value in section.items()}
     # containers.conf: any of its files may put the database into a ``static_dir``.
     engine_files = _engine_files(root, environment) + named_by("CONTAINERS_CONF", "CONTAINERS_CONF_OVERRIDE")
-    static = [_section(file, "engine").get("static_dir") for file in engine_files if path_exists(file)]
+    static_dirs = [_section(file, "engine").get("static_dir") for file in engine_files if path_exists(file)]
 
     graph_root = below_root(flag_value(arguments, "--root") or storage.get("graphroot") or _GRAPH_ROOT)
     run_root = below_root(flag_value(arguments, "--runroot") or storage.get("runroot") or _RUN_ROOT)
@@ -69,7 +78,7 @@ def configured(
         images += [store for store in stores if isinstance(store, str)]  # not the item {append = true}
     return Storage(
         graph_root,
-        databases=(*map(below_root, filter(None, static)), graph_root, graph_root / "libpod", run_root),
+        databases=(*map(below_root, filter(None, static_dirs)), graph_root, graph_root / "libpod", run_root),
         images=(graph_root, *map(below_root, filter(None, images))),
     )
 
@@ -99,7 +108,8 @@ def in_use() -> Iterator[Storage]:
             if not process.name.isdecimal() or (process / "comm").read_text().strip() not in _PROGRAMS:
                 continue
             user_ids = (process / "status").read_text().partition("\nUid:")[2].split()
-            if user_ids[:1] != ["0"] or os.readlink(process / "ns/pid") != own_namespace:
+            is_root = user_ids[:1] == ["0"]  # the first is the real user ID
+            if not is_root or os.readlink(process / "ns/pid") != own_namespace:
                 continue
             # conmon has each of Podman's arguments behind this flag.
             arguments = [word for word in command_line(process) if word != "--exit-command-arg"]

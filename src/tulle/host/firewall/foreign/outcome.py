@@ -29,7 +29,8 @@ MIN_COUNTING = 30.0
 """Seconds for which even a busy host counts: enough to repeat what failed, and run `status` again."""
 
 Counts = Mapping[str, int]
-"""The packets of each counter, by its name."""
+"""The packets of each counter, by its name. A ``StackPath`` has three such names: ``entered``, ``left``, and
+``unmarked`` for the packets that have lost tulle's mark."""
 
 
 class Loss(NamedTuple):
@@ -44,8 +45,8 @@ class Loss(NamedTuple):
 
 
 class _Total(NamedTuple):
-    loss: Loss
-    last_at: float
+    loss: Loss  # the sum of one path's losses
+    last_at: float  # the time of the latest loss
 
 
 def losses_between(before: Counts, after: Counts) -> list[Loss]:
@@ -68,10 +69,10 @@ class Outcome:
         self._counts: Counts = {}
         self._read_at, self._all_packets = -math.inf, 0
         self._rules: object = None
+        # The evidence under these rules
         self._passed_at: dict[StackPath, float] = {}
         """When a packet last left each path."""
         self._lost: dict[StackPath, _Total] = {}
-        """The sum of each path's losses, and the time of the last one."""
 
     def resume(self, now: float) -> None:
         """Count again, for at least ``MIN_COUNTING``."""
@@ -92,7 +93,8 @@ class Outcome:
             self._rules, self._passed_at, self._lost = rules, {}, {}
             self.resume(now)
             return
-        if Counter(before) - Counter(counts):  # a counter has decreased: it is gone, or a ruleset was loaded
+        decreased = Counter(before) - Counter(counts)  # this subtraction keeps only positive differences
+        if decreased:  # a counter is gone, or a ruleset was loaded
             return
         self._add(before, counts, now)
         self._lost = {path: total for path, total in self._lost.items() if self._is_current(total, now)}
@@ -126,8 +128,8 @@ def describe(loss: Loss, tables: Sequence[ForeignTable], bridge: str, reverse_pa
     packets = f"{path.packets} over IPv6" if path.version == 6 else path.packets
     if loss.is_unmarked:
         facts = f"all {packets} fail, because a firewall rule changes their mark"
-        # A rule that sets a mark has no verdict.
-        chains = _chains(tables, path._replace(hooks=("prerouting", *path.hooks)), Verdict.NONE)
+        from_prerouting = path._replace(hooks=("prerouting", *path.hooks))
+        chains = _chains(tables, from_prerouting, Verdict.NONE)  # a rule that sets a mark has no verdict
         return Problem(
             Code.PACKETS_LOST, facts, f"let the rules in {chains} keep the bits {MASK:#x} of marks"
         )

@@ -3,6 +3,12 @@
 The nonce is not sent, because both ends count messages. It consists of one byte for direction and purpose,
 zeros, and the 64-bit number of the message. The session key also encrypts the datagrams of the sleeve, with
 other values of the first byte.
+
+Each end has a ``Sealer`` for what it sends, and an ``Opener`` for what it receives. In both, ``from_dialler``
+says whether the sender of the messages is the end that has dialled.
+
+When the key is renewed, the sender uses the new key immediately (``use_key``). Messages with the old key
+may still be in flight, so the receiver keeps both keys for a while (``accept_key``). The count continues.
 """
 
 from hashlib import sha256
@@ -67,7 +73,7 @@ class Opener:
         self._key = key
         self._first_nonce_byte = ON_CONNECTION | (FROM_DIALLER if from_dialler else 0)
         self._number = 0
-        self._next_key = b""
+        self._next_key = b""  # the new key, until a message uses it
 
     def accept_key(self, key: bytes) -> None:
         """Change to this key with the first message that uses it."""

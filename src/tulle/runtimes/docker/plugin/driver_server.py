@@ -24,10 +24,13 @@ log = logging.getLogger(__name__)
 
 Handler = Callable[[Any], Awaitable[Response]]
 Call = tuple[type[msgspec.Struct], Handler]
+"""The type to which a request's body is decoded (``Ignored`` if it does not matter), and its handler."""
 
 CONTENT_TYPE = "application/vnd.docker.plugins.v1.1+json"
 _TEMPORARY = HTTPStatus.SERVICE_UNAVAILABLE, HTTPStatus.INSUFFICIENT_STORAGE
-"""These errors end with ``NOT_READY``. ``container_repair`` then retries containers with a restart policy."""
+"""The statuses of errors that a later attempt can avoid. Docker stores a container's error only as text, so
+the marker ``NOT_READY`` is appended. ``container_repair`` retries such containers if they have a restart
+policy."""
 
 MAX_BODY_SIZE = 1 << 20
 
@@ -98,12 +101,12 @@ def make_app(table: Mapping[str, Call]) -> web.Application:
             return _json_response(await handle(plugin_messages.decode(body, request_type)))
         except UserError as error:
             log.info("Docker's %s is refused: %s", name, error)
-            code = f" {NOT_READY}" if error.status in _TEMPORARY else ""
-            return _json_response({"Err": f"{error}{code}"}, 400)
+            marker = f" {NOT_READY}" if error.status in _TEMPORARY else ""
+            return _json_response({"Err": f"{error}{marker}"}, 400)
         except (StorageError, OSError) as error:  # a full disk, or too few resources
             log.error("Docker's %s failed: %s", name, error)
-            code = f" {NOT_READY}" if isinstance(error, StorageError) else ""
-            return _json_response({"Err": f"{error}{code}"}, 500)
+            marker = f" {NOT_READY}" if isinstance(error, StorageError) else ""
+            return _json_response({"Err": f"{error}{marker}"}, 500)
         except Exception:
             log.exception("internal error in Docker's %s", name)
             return _json_response({"Err": "internal error of tulle; its log says more"}, 500)
