@@ -18,6 +18,7 @@ from tulle.host.state.store import Record
 from tulle.host.vxlan.device import KernelPath
 from tulle.mesh.peername import PeerName
 from tulle.names.entry import Key
+from tulle.networks.network import SHARED
 from tulle.node.host_states import HostState
 from tulle.problems import Code
 from tulle.runtimes.docker.plugin.addresses.former_addresses import KIND, FormerAddresses, Holder
@@ -95,6 +96,17 @@ async def test_nothing_is_kept_of_removed_hosts_and_networks() -> None:
     creator.node.networks.live = {}
     await creator.check()
     assert not creator.feature._reused
+
+
+async def test_a_quarantine_on_the_shared_network_outlasts_its_container() -> None:
+    """The shared network is not among the isolated networks, but it is never removed."""
+    creator = Creator()
+    (reuse,) = creator.feature._reused
+    creator.feature._reused.end(reuse)
+    creator.feature._reused.begin(msgspec.structs.replace(APP, network_id=SHARED.id))
+    creator.core.containers.endpoints.with_address.return_value = []
+    await creator.check()
+    assert creator.feature._reused, "the container needs it again after a restart"
 
 
 async def test_a_slow_host_delays_only_one_start(monkeypatch: pytest.MonkeyPatch) -> None:
