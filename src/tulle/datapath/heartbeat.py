@@ -19,7 +19,9 @@ _HEARTBEAT = struct.Struct(">QH")
 
 
 def encode(conn_uid: int, size: int) -> bytes:
-    """The payload of a heartbeat. It contains ``size``, the size of the whole frame."""
+    """The payload of a heartbeat: ``conn_uid``, an id of the TCP connection that both ends know, then
+    ``size``, the size of the whole frame, and then padding up to that size.
+    """
     return _HEARTBEAT.pack(conn_uid, size).ljust(size - ETHERNET_HEADER, b"\0")
 
 
@@ -67,4 +69,5 @@ class Heartbeats:
 
     def silent_at(self) -> float:
         """When the path is lost unless another heartbeat arrives."""
-        return max(self._valid_since, self.heard if self.heard is not None else self._valid_since) + SILENCE
+        silent_since = self._valid_since if self.heard is None else max(self._valid_since, self.heard)
+        return silent_since + SILENCE

@@ -44,6 +44,7 @@ def is_same_command(wanted: Network, former: Network, automatic_lengths: Contain
     """
     if wanted.subnet != former.subnet and former.range.prefixlen not in automatic_lengths:
         return False
+    # No user chooses the generation, or the ``engine``: the host whose Docker allocates addresses too.
     wanted = structs.replace(wanted, engine=former.engine, generation=former.generation)
     return without_subnet(wanted) == without_subnet(former)
 
@@ -97,16 +98,19 @@ def differences(wanted: Network, existing: Network, subnet_is_chosen: bool) -> l
     specified the subnet.
     """
     is_compose = is_redefinition(wanted, existing)
-    defaults, theirs = _settings(Network(name=wanted.name, subnet=wanted.subnet)), _settings(existing)
+    defaults = _settings(Network(name=wanted.name, subnet=wanted.subnet))
+    current = _settings(existing)
     found = [
         name
         for name, value in _settings(wanted).items()
-        if value != theirs[name] and (is_compose or value != defaults[name])
+        if value != current[name] and (is_compose or value != defaults[name])
     ]
     # A network keeps the cluster's IPv6 default of its creation, so only a user's choice is a difference.
     ipv6_is_chosen = specifies_ipv6(wanted.options) or (is_compose and specifies_ipv6(existing.options))
     if ipv6_is_chosen and wanted.ipv6 != existing.ipv6:
         found.append("tulle.ipv6")
+    # A subnet or range may differ although no user has asked for that. If the Compose file is known to have
+    # changed, any such difference is listed.
     if wanted.subnet != existing.subnet and (subnet_is_chosen or _file_changed(wanted, existing)):
         found.append("--subnet")
     if wanted.engine_ipv6_subnet != existing.engine_ipv6_subnet and _file_changed(wanted, existing):
@@ -121,6 +125,7 @@ def differences(wanted: Network, existing: Network, subnet_is_chosen: bool) -> l
 
 
 def _settings(network: Network) -> dict[str, object]:
+    """The settings that can be compared directly, by the option with which a user gives them."""
     return {
         "--internal": network.internal,
         "--gateway": network.gateway,

@@ -8,7 +8,8 @@ After each step, the connected hosts converge. At most one project may then serv
 
 - A project becomes the owner when it serves the port while all hosts are connected.
 - It stops being the owner ``KEPT_SECONDS`` after its last ``down``, or when a user runs ``claim``.
-- After a ``claim``, there is no owner until the claimed project, the *heir*, serves the port.
+- The step ``claim`` is a user's command that gives the port to a project, the *heir*. There is no owner then
+  until the heir serves the port.
 """
 
 from itertools import permutations
@@ -49,6 +50,7 @@ class _Host:
         return set(filter(self.may_serve, self.backends))
 
     def reconcile(self, queue: list[InQueue], now: float) -> None:
+        """Update this host's claims, as its daemon would. ``queue``: the projects that serve the port."""
         for project in PROJECTS:
             ports = [PORT] if project in self.backends else []
             use = PortUse(
@@ -96,7 +98,7 @@ class PortHistory:
         match verb:
             case "up" if host.may_serve(project):
                 host.backends.add(project)
-            case "up" if project == self._owner:
+            case "up" if project == self._owner:  # a host may refuse any project but the owner
                 raise Promise.PORT_OWNER.broken(f"h{host.id} refuses {project}")
             case "down":
                 host.backends.discard(project)
@@ -109,7 +111,7 @@ class PortHistory:
                 self._heirs = set(PROJECTS) if self._isolated else {project}
                 self._owner = ""
             case "wait":
-                self._now += self._rng.choice((5, 400, 700))
+                self._now += self._rng.choice((5, 400, 700))  # only the last exceeds KEPT_SECONDS by itself
                 if not self._owner_hosts and self._now >= self._kept_until:
                     self._owner = ""
             case "partition":
@@ -121,9 +123,9 @@ class PortHistory:
         """Gossip and plan until the claims of these connected hosts are at rest."""
         everybody = {host.id for host in self._hosts}
         for _ in range(MAX_ROUNDS):
-            before = [host.channel.generation for host in group]
-            for host, other in permutations(group, 2):
-                gossip(other.channel, other.id, host.channel, everybody, Instant(self._now, 0.0))
+            before = [host.channel.generation for host in group]  # it changes with the channel's content
+            for receiver, sender in permutations(group, 2):
+                gossip(sender.channel, sender.id, receiver.channel, everybody, Instant(self._now, 0.0))
             for host in self._rng.sample(group, len(group)):
                 queue = [
                     InQueue(place=0, name=project, project=project, is_ready=True)
@@ -135,6 +137,7 @@ class PortHistory:
         raise Promise.AGREEMENT.broken("the claims on the port keep changing")
 
     def _check(self, group: list[_Host]) -> None:
+        """Check the promise for these connected hosts, and then update the owner."""
         serving = _serving(group)
         if len(serving) > 1:
             raise Promise.PORT_OWNER.broken(f"{sorted(serving)} share the port")
@@ -143,7 +146,8 @@ class PortHistory:
         all_are_connected = len(group) == HOSTS
         is_handover_over = not self._heirs or self._heirs == serving
         if serving and all_are_connected and is_handover_over:
-            self._owner, self._heirs = min(serving), set()
+            (self._owner,) = serving
+            self._heirs = set()
             self._owner_hosts = {host for host in group if host.serving()}
 
 

@@ -39,12 +39,12 @@ def stop(session: Session, as_json: bool) -> None:
     stop.
     """
     client = session.client
-    pid = client.pid()
+    pid = client.pid()  # None if no daemon responds
     if session.personality is WEAVE and service.manages(session) and os.path.lexists(systemctl.AT_BOOT):
         systemctl.set_enabled(False)  # as with Weave Net, whose stopped router does not start at boot
     was_starting = pid is None and _stop_starting_service(session)
     if not was_starting:
-        with may_be_missing(session, NotRunning):
+        with may_be_missing(session, NotRunning):  # as ``weave``, a missing daemon only causes a note
             client.post("stop")
             wait_until_exited(client, pid)
     if as_json:
@@ -77,7 +77,7 @@ def leave(session: Session, force: bool, yes: bool, as_json: bool) -> None:
 
     Run it while the daemon runs: otherwise the addresses stay reserved until `host rm` is run for this host.
     """
-    service.adopt_settings(session)
+    service.adopt_settings(session)  # the session gets the service's socket and state directory
     if session.personality is TULLE:  # `weave reset` never asks
         lost_data = data_that_would_leave(session.client)
         _note_all(lost_data)
@@ -92,6 +92,7 @@ def leave(session: Session, force: bool, yes: bool, as_json: bool) -> None:
     disables_service = starts_at_boot and (
         is_weave or not service_settings.has_password(except_file=password_file)
     )
+    # Leaving cannot be undone, so SIGHUP is ignored. With --json, text goes to standard error.
     with despite_hangup(), text_output(as_json):
         if disables_service:  # first, in case the command is interrupted after the host has left
             systemctl.set_enabled(False)
@@ -105,7 +106,7 @@ def leave(session: Session, force: bool, yes: bool, as_json: bool) -> None:
             service_settings.change_settings({"TULLE_PASSWORD_FILE": None})
         if is_weave and service.manages(session):
             service_settings.forget_launch()
-    service.note_gwbridge()
+    service.note_gwbridge()  # warns if docker_gwbridge still depends on tulle's firewall rules
     if disables_service and not is_weave:
         note("the service tulle does not start at boot any more; `tulle init` and `tulle join` change that")
     elif starts_at_boot and not is_weave:
@@ -154,9 +155,10 @@ def _leave(session: Session, force: bool) -> bool:
     """Make the daemon leave the cluster, or clean up if none runs. Returns whether anything was removed."""
     from tulle.daemon.state.cut_off import CutOffContainers, instructions
 
-    client, cut_off = session.client, CutOffContainers(session.state_dir)
+    client = session.client
+    cut_off = CutOffContainers(session.state_dir)  # the containers that leaving disconnects
     try:
-        pid = client.pid()
+        pid = client.pid()  # 0 if the daemon is in another PID namespace
         losses = _notes_about_losses(client) if _is_encrypted(session) else []
         response = client.request("POST", ["reset"], {"force": "true"} if force else {}, wait=True)
     except NotRunning:
@@ -167,8 +169,8 @@ def _leave(session: Session, force: bool) -> bool:
     # Print before waiting: if this command runs in tulle's own container, it exits with the daemon.
     _note_all([*instructions(cut_off.read()), *response.text.splitlines(), *losses])
     wait_until_exited(client, pid)
-    is_service = session.service_flags is not None
-    if pid and os.path.exists(f"{session.state_dir}/tulle.db") and is_service:
+    has_adopted_settings = session.service_flags is not None  # ``service.adopt_settings`` sets them
+    if pid and os.path.exists(f"{session.state_dir}/tulle.db") and has_adopted_settings:
         raise UserError(
             f"the daemon has exited, but its state is still in {session.state_dir}; repeat this command"
         )
@@ -191,14 +193,15 @@ def _notes_about_losses(client: Client) -> list[str]:
         router = client.get_json("report")["Router"]
     except UserError:  # no error may prevent leaving
         return []
-    names = router["NickName"], router["Name"], f"{router['NickName']} ({router['Name']})"
+    # The API may refer to this host by its host name, its peer ID, or both.
+    own_names = router["NickName"], router["Name"], f"{router['NickName']} ({router['Name']})"
     notes = []
-    if ended := [token["id"] for token in tokens if token["created_by"] in names]:
+    if ended := [token["id"] for token in tokens if token["created_by"] in own_names]:
         notes.append(
             f"this host's reusable join tokens have ended: {', '.join(ended)}; replace them with `tulle"
             " host invite` on another host"
         )
-    if removed := [vpn_client["name"] for vpn_client in vpn_clients if vpn_client["added_by"] in names]:
+    if removed := [vpn_client["name"] for vpn_client in vpn_clients if vpn_client["added_by"] in own_names]:
         notes.append(
             f"the VPN clients that this host added are removed: {', '.join(removed)}; add them again with"
             " `tulle client add` on another host"

@@ -104,11 +104,11 @@ def _explained(session: Session, error: UserError) -> str:
 
 def _show_status(session: Session, view: str | None, as_json: bool, verbose: bool) -> None:
     if not as_json:
-        steps = ["status", *([view] if view else [])]
+        url_path = ["status", view] if view else ["status"]
         query = _columns(session) | _scope(session, view)
         if not (view or verbose) and sys.stdout is not None and sys.stdout.isatty():
             query["details"] = "false"  # only on a terminal: scripts rely on the details
-        text = session.client.request("GET", steps, query).text
+        text = session.client.request("GET", url_path, query).text
         if view == "members" and not text:
             note("note: hosts have keys only in an encrypted cluster")
         say(text)
@@ -171,7 +171,7 @@ def ps(session: Session, containers: tuple[str, ...], as_json: bool) -> None:
     accept = "application/json" if as_json else "*/*"
     query = {"container": containers, **_columns(session)}
     text = "[]" if as_json else ""
-    with may_be_missing(session):
+    with may_be_missing(session):  # as ``weave``, a 404 only prints a note, and the result stays empty
         text = session.client.request("GET", ["ps"], query, accept=accept).text
     if containers and text in ("", "[]"):
         note(f"note: nothing is attached here by this name: {', '.join(containers)}")
@@ -186,24 +186,25 @@ def ps(session: Session, containers: tuple[str, ...], as_json: bool) -> None:
 @pass_session
 def version(session: Session, as_json: bool) -> None:
     """Print the versions of this program, the running daemon and all other hosts."""
-    daemon, others, names, problem = None, [], {}, "not running"
+    daemon_version, why_no_version = None, "not running"
+    others, short_names = [], {}  # a short name replaces "PEER_ID(HOST_NAME)" if the host name is unique
     try:
         report = session.client.get_json("report")
-        daemon, own = report["Version"], report["Router"]["Name"]
-        others = [peer for peer in report["Router"]["Peers"] if peer["Name"] != own]
-        names = names_by_label(report)
+        daemon_version, own_id = report["Version"], report["Router"]["Name"]
+        others = [peer for peer in report["Router"]["Peers"] if peer["Name"] != own_id]
+        short_names = names_by_label(report)
     except NotRunning:
         pass
     except UserError as error:
-        problem = f"unknown: {error}"
+        why_no_version = f"unknown: {error}"
     if as_json:
         hosts = {peer["Name"]: peer.get("TulleVersion") or None for peer in others}
-        say_json({"command": __version__, "daemon": daemon, "peers": hosts})
+        say_json({"command": __version__, "daemon": daemon_version, "peers": hosts})
         return
     say(f"{session.personality.command} {__version__}")
-    say(f"daemon {daemon or problem}")
+    say(f"daemon {daemon_version or why_no_version}")
     from tulle.report.schema import label
 
     for peer in others:
         host = label(peer["Name"], peer["NickName"])
-        say(f"{names.get(host, host)} {peer.get('TulleVersion') or 'unknown'}")
+        say(f"{short_names.get(host, host)} {peer.get('TulleVersion') or 'unknown'}")

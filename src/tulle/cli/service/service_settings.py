@@ -1,11 +1,14 @@
 """Reads and changes the service's settings file, /etc/default/tulle.
 
 Changes are atomic, and are refused unless systemd would read the result as intended.
+
+The file has environment *variables*, such as ``TULLE_PASSWORD_FILE``. They set the daemon's options, which
+are identified by their *field*, such as ``password_file``. ``current_options`` converts variables to fields.
 """
 
 import os
 import shlex
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from pathlib import Path
 
 from tulle.cli.service import systemctl
@@ -33,7 +36,12 @@ def variables() -> dict[str, str]:
 def effective_variables() -> dict[str, str]:
     """Like ``variables``, plus the variables of the unit and its drop-ins. The file takes precedence."""
     words = shlex.split(systemctl.properties("Environment").get("Environment", ""))
-    return dict(word.partition("=")[::2] for word in words) | variables()
+    return _parse_assignments(words) | variables()
+
+
+def _parse_assignments(assignments: Iterable[str]) -> dict[str, str]:
+    """Parse texts of the form NAME=VALUE."""
+    return {name: value for name, _, value in (text.partition("=") for text in assignments)}
 
 
 def has_password(except_file: str = "") -> bool:
@@ -45,7 +53,10 @@ def has_password(except_file: str = "") -> bool:
 
 def has_credentials() -> bool:
     """Whether the settings have a join token or a password, even a password that systemd ignores."""
-    return has_password() or "invitation" in current_options(variables()) or bool(lost(content(), PASSWORD))
+    if has_password() or "invitation" in current_options(variables()):
+        return True
+    why_password_is_ignored = lost(content(), PASSWORD)
+    return bool(why_password_is_ignored)
 
 
 def variables_in_use(session: Session) -> dict[str, str] | None:
@@ -55,7 +66,7 @@ def variables_in_use(session: Session) -> dict[str, str] | None:
         entries = os.fsdecode(Path(f"/proc/{pid}/environ").read_bytes()).split("\0") if pid else []
     except OSError:
         return None
-    environment = dict(entry.partition("=")[::2] for entry in entries)
+    environment = _parse_assignments(entries)
     return environment if "TULLE_SETTINGS" in environment else None  # only the service's unit sets that
 
 
@@ -69,13 +80,15 @@ def pending_options(session: Session) -> list[str]:
     running = _without_credentials(in_use)
     if running == _without_credentials(variables()):
         return []
-    environment_files = systemctl.properties("EnvironmentFiles").get("EnvironmentFiles", "")
-    if not environment_files.startswith(f"{SETTINGS} "):
+    # Of several lines for one property, ``properties`` returns the last.
+    last_file = systemctl.properties("EnvironmentFiles").get("EnvironmentFiles", "")
+    if not last_file.startswith(f"{SETTINGS} "):
         return []  # a drop-in's environment file takes precedence
     from tulle.config.options import is_same
 
     stored = _without_credentials(effective_variables())
-    # Only the daemon knows the default of an inherited option, so setting or unsetting one is a change.
+    # The default of an INHERITED option comes from the cluster, and only the daemon knows it. So setting or
+    # unsetting such an option is always a change.
     set_or_unset = (running.keys() ^ stored.keys()).intersection(INHERITED)
     return [
         field
@@ -110,7 +123,7 @@ def change_settings(changes: Mapping[str, str | None]) -> None:
         if changes.get("TULLE_INVITATION") or changes.get("TULLE_PASSWORD"):
             write_private(file, text)
         elif not path_exists(file) or text != content():
-            replace_file(file, text, mode=None)
+            replace_file(file, text, mode=None)  # keeps the mode; a new file gets 0600
     except OSError as error:
         raise UserError(f"{SETTINGS} could not be changed: {error.strerror}") from None
 
@@ -126,7 +139,8 @@ def forget_launch() -> None:
     """Remove the settings that the last ``weave launch`` has made, with its password."""
     before = variables()
     if fields := launched_fields(before):
-        change_settings(changed_variables(before, dict.fromkeys(fields)))
+        defaults = dict.fromkeys(fields, None)  # None restores an option's default
+        change_settings(changed_variables(before, defaults))
 
 
 def checked_content(changes: Mapping[str, str | None]) -> bytes:

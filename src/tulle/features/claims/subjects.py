@@ -1,5 +1,10 @@
 """Translates a container of the inventory into the input of the claims: its project, its service, and volumes
-that every host identifies in the same way."""
+that every host identifies in the same way.
+
+The inventory divides a container's mounts into ``data``, which it writes, and ``other_mounts``, which it only
+reads or uses for logs and caches. A *data store* is a database or a queue. An *accessory* is a supporting
+container, such as a database, that the deployment tool Kamal runs.
+"""
 
 import re
 from functools import lru_cache
@@ -40,25 +45,27 @@ def local_container(container: ContainerInfo) -> LocalContainer:
     """A container as its runtime has described it. ``observer`` adds what has happened since."""
     labels, subject = container.labels, _subject_of(container)
     service, is_replicated = subject.partition(" ")[0], bool(labels.is_on(REPLICATED))
-    writes = Access.SCRATCH if is_replicated else Access.WRITES
-    mounts = [mount_of(mount, writes, service, labels.directory) for mount in container.data or ()]
-    if container.is_data_store and not mounts:
+    # Each host has separate data for a replicated service, so that data is treated like a cache.
+    data_access = Access.SCRATCH if is_replicated else Access.WRITES
+    mounts = [mount_of(mount, data_access, service, labels.directory) for mount in container.data or ()]
+    if container.is_data_store and not mounts:  # it has data even without a volume
         inside = Volume(storage=Storage.CONTAINER, key=f"{service}:", shown="inside its container")
-        mounts.append(Mount(volume=inside, access=writes))
+        mounts.append(Mount(volume=inside, access=data_access))
     for mount in container.other_mounts or ():
         access = Access.READS if mount.is_read_only else Access.SCRATCH
         mounts.append(mount_of(mount, access, service, labels.directory))
     if labels.one_off:
         # `compose run redis redis-cli` is a client, and its anonymous volumes are new and empty.
         mounts = [mount for mount in mounts if mount.volume.storage is not Storage.CONTAINER]
-    mounted = *(container.data or ()), *(container.other_mounts or ())
+    # With neither a key nor a path, a volume cannot be recognized on other hosts.
+    identifiable = tuple(mount for mount in mounts if mount.volume.key or mount.volume.path)
+    inventory_mounts = *(container.data or ()), *(container.other_mounts or ())
+    anonymous = (mount for mount in inventory_mounts if mount.volume and not mount.is_named_volume)
     return LocalContainer(
         id=container.id,
         subject=subject,
-        mounts=tuple(mount for mount in mounts if mount.volume.key or mount.volume.path),
-        anonymous_sources=frozenset(
-            each.path for each in mounted if each.volume and not each.is_named_volume
-        ),
+        mounts=identifiable,
+        anonymous_sources=frozenset(mount.path for mount in anonymous),
         directory=labels.directory if has_generic_name(container) else "",
         is_one_off=labels.one_off,
         is_replicated=is_replicated,
@@ -70,15 +77,16 @@ def mount_of(mount: DataMount, access: Access, service: str = "", project_direct
     """A mount with the identity that its data has on all hosts.
 
     A named volume is identified by its name, and a directory inside the project by its relative path. Other
-    paths and the names of anonymous volumes differ between hosts, so these are identified as SERVICE:TARGET.
+    paths and the names of anonymous volumes differ between hosts, so these are identified as SERVICE:TARGET,
+    where TARGET is the path in the container. Only a mount with the access WRITES gets such a key.
     """
     key = f"{service}:{mount.target}" if access is Access.WRITES else ""
     path = PurePath(mount.path)
     if mount.is_named_volume:
         volume = Volume(storage=Storage.NAMED, key=mount.volume, shown=f"the volume {mount.volume}")
-    elif mount.volume:
+    elif mount.volume:  # an anonymous volume, whose name is an ID
         volume = Volume(storage=Storage.CONTAINER, key=key, shown=f"the volume at {mount.target}")
-    else:
+    else:  # a bind mount
         is_inside = project_directory not in ("", "/") and path.is_relative_to(project_directory)
         volume = Volume(
             storage=Storage.DIRECTORY,

@@ -49,7 +49,7 @@ class Underlay:
     def __init__(self, mesh: Mesh) -> None:
         self._mesh, self._port = mesh, mesh.config.port
         self._probed: dict[tuple[Address, PeerName], Finding] = {}
-        """The oldest result comes first."""
+        """The results by claim: an InternalIP and the peer whose Node lists it. The oldest comes first."""
 
     async def survey(
         self, claims: Mapping[Address, PeerName], own: Set[Address], repeats: bool
@@ -63,6 +63,7 @@ class Underlay:
         for link in self._mesh.links():
             if link.peer is not None:
                 links[link.remote[0]].append(link)
+        # A link shows what is at its address. This node's own addresses need no probe either.
         without_probe = {
             address: self._of_links(peer, links[str(address)])
             for address, peer in claims.items()
@@ -70,15 +71,17 @@ class Underlay:
         }
         without_probe |= dict.fromkeys(own & claims.keys(), Finding(Found.OTHER_MACHINE, "this node"))
         to_probe = {(address, peer) for address, peer in claims.items() if address not in without_probe}
+        # Drop the results that are no longer needed. Then probe the new claims, and perhaps the oldest.
         self._probed = {claim: finding for claim, finding in self._probed.items() if claim in to_probe}
         due = list(to_probe - self._probed.keys())
         if repeats:
             due += list(self._probed)[:MAX_REPEATED_PROBES]
-        findings = await asyncio.gather(*(self._probe(*claim) for claim in due))
+        findings = await asyncio.gather(*(self._probe(address, peer) for address, peer in due))
         for claim, finding in zip(due, findings, strict=True):
             self._probed.pop(claim, None)  # so that the new result goes to the end
             self._probed[claim] = finding
-        return {address: finding for (address, _), finding in self._probed.items()} | without_probe
+        by_probe = {address: finding for (address, _), finding in self._probed.items()}
+        return by_probe | without_probe
 
     def _of_links(self, peer: PeerName, links: list[LinkView]) -> Finding:
         """Tell from the ``links`` to one address whether ``peer`` is there, and is in this site."""
@@ -106,14 +109,15 @@ class Underlay:
             return Finding(Found.OTHER_MACHINE, f"a machine that refuses port {self._port}")
         except OSError:  # including the timeout
             if isinstance(address, IPv4Address) and (
-                link := await asyncio.to_thread(node_routes.link_of_neighbour, address)
+                interface := await asyncio.to_thread(node_routes.link_of_neighbour, address)
             ):
-                return Finding(Found.OTHER_MACHINE, f"a machine on {link}")
+                return Finding(Found.OTHER_MACHINE, f"a machine on {interface}")
             return Finding(Found.NOTHING)
         writer.close()
         if address.version == 6 or is_private(str(address)):
             return Finding(Found.NODE_IN_SITE)
-        # An open port does not show who is there, and a kubelet can claim any address.
+        # It is a public IPv4 address. An open port does not show who is there, and a kubelet can claim any
+        # address, so another host must have a link to the peer there.
         is_confirmed = str(address) in self._seen_at(peer)
         return Finding(Found.NODE_ELSEWHERE if is_confirmed else Found.NOTHING)
 

@@ -1,14 +1,14 @@
 """Attaches the eBPF program that sends the replies from a Docker container's published ports (``ports``) back
 to docker_gwbridge, where the requests came from (``port_redirect``).
 
-There are two hooks for the program:
+The program has a variant for each of two hooks:
 
-1. The ingress of the host-side veth is preferred. Replies have then passed the container's qdisc, and the
-   container's interface needs no ``clsact`` qdisc, so `tc` works in the container as on a bridge. But the
-   program must run first there: tulle's anti-spoofing would drop the replies, and another tool's program
-   could accept them before it runs.
-2. If the program cannot run first, it is attached to the egress of the container's interface. It is never
-   moved back from there.
+1. The ingress of the host-side veth is preferred (``tulle_ports_ret``). Replies have then passed the
+   container's qdisc, and the container's interface needs no ``clsact`` qdisc, so `tc` works in the container
+   as on a bridge. But the program must run first there: tulle's anti-spoofing would drop the replies, and
+   another tool's program could accept them before it runs.
+2. If the program cannot run first, it is attached to the egress of the container's interface
+   (``tulle_ports_out``). It is never moved back from there.
 """
 
 import errno
@@ -35,14 +35,16 @@ class ReplyHook:
 
     def __init__(self, veth: Link, host: Rtnl, on_host: Callable[[], AbstractContextManager[None]]) -> None:
         self._veth, self._on_host = veth, on_host
-        in_container = filters.attached(veth.peer, Direction.EGRESS)  # ``peer``: the container's interface
+        id_in_container = filters.attached(veth.peer, Direction.EGRESS)  # ``peer``: the container's interface
         with on_host():
-            at_veth = filters.attached(veth.index, Direction.INGRESS, _REPLY_HANDLE)
-            self.is_on_host = not in_container and _runs_first(host, veth.index, bool(at_veth))
+            id_on_host = filters.attached(veth.index, Direction.INGRESS, _REPLY_HANDLE)
+            self.is_on_host = not id_in_container and _runs_first(
+                host, veth.index, is_attached=bool(id_on_host)
+            )
             """Whether the program belongs on the host-side veth, and not in the container."""
-        self.program = in_container or at_veth
-        """The id of the program that is attached at either place."""
-        self.is_attached = bool(at_veth if self.is_on_host else in_container)  # at the chosen hook
+        self.program = id_in_container or id_on_host
+        """The id of the program that is already attached at either hook; None if there is none."""
+        self.is_attached = bool(id_on_host if self.is_on_host else id_in_container)  # at the chosen hook
 
     def attach(self, programs: BpfObject) -> None:
         if self.is_on_host:

@@ -2,6 +2,9 @@
 
 tulle encodes the commands itself (``command_encoder``), instead of running `nft`. So it never has to read
 other software's tables, which a newer version of nft may have written.
+
+A ``Rule`` is a tuple of its chain, its comment and its expressions. An expression is a dictionary, such as
+``{"counter": "probe"}``. The imports of the form ``X as X`` are re-exports.
 """
 
 import errno
@@ -122,8 +125,9 @@ def contents(
     """
     rules = list(rules)
     used = {chain for chain, _, _ in rules}
-    counters = (each["counter"] for _, _, expressions in rules for each in expressions if "counter" in each)
-    named = sorted({counter for counter in counters if isinstance(counter, str)})
-    needed = [chain for chain in chains if chain.name in used or not chain.hook]
-    added = Contents(family, name, named, list(sets), needed, rules)
+    all_expressions = (expression for _, _, expressions in rules for expression in expressions)
+    counters = (expression["counter"] for expression in all_expressions if "counter" in expression)
+    counter_names = sorted({counter for counter in counters if isinstance(counter, str)})  # not anonymous
+    needed = [chain for chain in chains if chain.name in used or not chain.hook]  # a base chain has a hook
+    added = Contents(family, name, counter_names, list(sets), needed, rules)
     return [added] if added.sets or added.chains or added.rules else []

@@ -5,7 +5,8 @@ for example `wg-quick` (its ``add_default``) and Tailscale with an exit node (it
 images add rules for addresses that containers may have. If such a rule came first, replies to containers
 would leave the host.
 
-The kernel tries rules in the order of their priority, the lowest number first.
+The kernel tries rules in the order of their priority, the lowest number first. A ``Rule`` is one that tulle
+wants, and a ``RoutingRule`` (``found``) is one that the kernel lists.
 """
 
 import errno
@@ -56,7 +57,7 @@ class Rule(msgspec.Struct, frozen=True):
     destination_port: int | None = None
     refused: bool = False
     protocol: int | None = None
-    """The IP protocol, for a rule without ports."""
+    """The IP protocol, for a rule without ports. It is unrelated to ``KERNEL_PROTOCOL``."""
 
     def is_(self, found: RoutingRule) -> bool:
         """Whether the kernel's rule ``found`` is this one. Its priority does not matter."""
@@ -73,14 +74,17 @@ class Rule(msgspec.Struct, frozen=True):
 
     def addition(self, priority: int, last: int, family: int) -> Request:
         """The request that adds this rule. ``last``: the priority of our last rule, the target of a skip."""
+        keywords = self._keywords() | RuleKeywords(
+            priority=priority, goto=last if self.table is None else None
+        )
         return rule_request(
             netlink.NEWRULE,
             family,
             self._action,
-            frozenset({errno.EEXIST}),
+            tolerated=frozenset({errno.EEXIST}),
             source_length=self.source.max_prefixlen if self.source else 0,
             destination_length=self.destination.prefixlen if self.destination else 0,
-            **self._keywords() | RuleKeywords(priority=priority, goto=last if self.table is None else None),
+            **keywords,
         )
 
     @property
@@ -131,8 +135,10 @@ class RoutingRules(msgspec.Struct, frozen=True):
             return "were removed" if len(positions) < len(self.rules) else "had additions"
         if not all(rule.is_(listed[position]) for rule, position in zip(self.rules, positions, strict=True)):
             return "were changed"
-        is_late = self.first and any(map(_must_follow_ours, listed[: positions[-1]]))
-        return "came after another process's rules" if is_late else ""
+        # No rule that must follow ours may be listed before our last rule.
+        if self.first and any(map(_must_follow_ours, listed[: positions[-1]])):
+            return "came after another process's rules"
+        return ""
 
     def restore(self, rtnl: Rtnl) -> None:
         """See KernelObject.
@@ -146,12 +152,12 @@ class RoutingRules(msgspec.Struct, frozen=True):
         family = netlink.FAMILY[self.version]
         rtnl.send([rule.addition(priority, last, family) for priority, rule in wanted.items()])
         for found in filter(self._is_ours, listed):
-            same = wanted.get(found.priority)
-            if same is None or not same.is_(found):
+            wanted_there = wanted.get(found.priority)
+            if wanted_there is None or not wanted_there.is_(found):
                 rtnl.send([delete_rule(found)])
 
     def remove(self, rtnl: Rtnl) -> None:
-        """Remove all our rules, including the rules of other versions."""
+        """Remove all our rules, including those that other tulle releases have added."""
         rtnl.send([delete_rule(found) for found in self._list(rtnl) if self._is_ours(found)])
 
     def captured_marks(self, rtnl: Rtnl) -> Iterator[tuple[int, int]]:
@@ -161,7 +167,7 @@ class RoutingRules(msgspec.Struct, frozen=True):
         by_mark = [rule for rule in self.rules if rule.mark is not None and rule.incoming is None]
         if not by_mark:
             return
-        follows_ours = False
+        follows_ours = False  # the loop has passed one of our rules
         for found in self._list(rtnl):
             if self._is_ours(found):
                 follows_ours = True

@@ -4,6 +4,8 @@ Each direction of a path starts with its own secret. From the secret of an epoch
 each cipher and the secret of the next epoch. The sender alone decides when the next epoch begins. It needs no
 message for that, because every datagram's header contains the epoch. The crypto library is loaded when it is
 first needed, see ``tulle.hkdf``.
+
+A *unit* is the data that is encrypted as a whole. It is sent in one or several datagrams.
 """
 
 import time
@@ -136,6 +138,7 @@ class SendingKeys:
 
     def _start_epoch(self, now: float, number: int) -> None:
         self._aead = cipher(self._secret, self.seal)
+        # The three limits at which this epoch ends: a time, a datagram number, and an amount of data.
         self._until = now + LIFETIME
         self._limit = number + CAPACITY
         self._bytes_left = MAX_KEY_BYTES
@@ -150,9 +153,11 @@ class ReceivingKeys:
     """
 
     def __init__(self, secret: bytes, since: float, epoch: int = 0) -> None:
+        # Epochs are counted without a limit here. Only ``aead`` and ``opened`` get them modulo ``_EPOCHS``.
         self._secrets = {epoch: secret}
         self._aeads: dict[tuple[int, int], Aead] = {}  # by epoch and cipher
-        self._newest = self._last_derived = epoch
+        self._newest = epoch  # the latest epoch with an authentic unit
+        self._last_derived = epoch  # the latest in ``_secrets``; even a forged header can advance it
         self._newest_since = since
 
     def position(self) -> tuple[bytes, float, int]:
@@ -165,8 +170,9 @@ class ReceivingKeys:
             epoch = self._unwrap(epoch)
             if epoch < self._newest and now > self._newest_since + GRACE:
                 return None
+            # Each epoch beyond ``MAX_EPOCHS_AHEAD`` requires that one more ``LIFETIME`` has passed.
             excess = epoch - self._newest - MAX_EPOCHS_AHEAD
-            if excess * LIFETIME > now - self._newest_since:  # further ahead than ``MAX_EPOCHS_AHEAD`` allows
+            if excess * LIFETIME > now - self._newest_since:
                 return None
         found = self._aeads.get((epoch, seal))
         return found if found is not None else self._make(epoch, seal)
@@ -203,7 +209,7 @@ class ReceivingKeys:
             return None
         self._derive(epoch)
         secret = self._secrets.get(epoch)
-        if secret is None:
+        if secret is None:  # an earlier epoch whose secret is not kept
             return None
         made = cipher(secret, Seal(seal))
         if epoch in (self._newest, self._newest + 1):  # forged epochs must not fill the cache

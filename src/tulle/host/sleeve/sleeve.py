@@ -12,8 +12,9 @@ encrypted cluster, ``end_to_end`` wraps the frame in a new one, and calls ``forw
 
 A path collects the small frames from ``Path.frame`` until ``_flush``. ``Path.alone`` sends immediately.
 
-Inbound, a datagram's first bytes identify its path, whatever its source address is. Datagrams of unknown
-paths are dropped and counted. The path decrypts the others:
+Inbound, a datagram's first bytes identify its path, whatever its source address is. These bytes are the
+path's ``prefix``; in tulle's native format, they are its *index*. Paths to Weave Net peers have Weave Net's
+format. Datagrams of unknown paths are dropped and counted. The path decrypts the others:
 
     socket -> receive -> ReceiveLoop -> take, take_one -> path -> deliver -> release_buffers -> TAP
 
@@ -100,7 +101,8 @@ class Sleeve:
         self._deliverable: list[bytes | memoryview] = []
         """Received frames that ``release_buffers`` will write to the TAP device."""
         self.names: Mapping[ShortId, PeerName] = {}
-        self._short_ids: dict[PeerName, ShortId] = {}
+        """The peer ID for each short id, which ``end_to_end`` and Weave Net's format read."""
+        self._short_ids: dict[PeerName, ShortId] = {}  # the inverse
         self.end_to_end = EndToEndEncryption(self, clock)
         self._paths = PathTable(on_path_lost=self.end_to_end.path_lost)
         self._handlers: dict[type, Callable[..., None]] = {
@@ -185,7 +187,10 @@ class Sleeve:
                 self.deliver_here((frame,), peer)
 
     def deliver_here(self, frames: Sequence[memoryview], peer: PeerName) -> None:
-        """Queue frames from the neighbour ``peer`` for the TAP device; ``release_buffers`` writes them."""
+        """Queue frames from the neighbour ``peer`` for the TAP device; ``release_buffers`` writes them.
+
+        Their headers get that neighbour as ``via``. Malformed frames are dropped.
+        """
         via = self._short_ids.get(peer)
         valid = [] if via is None else vnet_header.set_last_hop(frames, via)
         self.undelivered += len(frames) - len(valid)
@@ -201,11 +206,11 @@ class Sleeve:
         if dst_id is None or src_id is None or via is None:
             self.undelivered += 1
             return False
-        prefix = vnet_header.plain_prefix(dst_id, src_id, via)
+        headers = vnet_header.plain_prefix(dst_id, src_id, via)  # what precedes a frame on the TAP device
         if self.end_to_end.active and frame.startswith(_END_TO_END_MAC):
-            self.deliver((memoryview(bytearray(prefix + frame)),), peer)
+            self.deliver((memoryview(bytearray(headers + frame)),), peer)
             return True
-        self._deliverable.append(prefix + frame)
+        self._deliverable.append(headers + frame)
         return True
 
     def report(self, report: ReceivedMessage | SendRefused) -> None:
@@ -385,8 +390,8 @@ class Sleeve:
         """
         if vnet_header.read_vnet(frame).gso != vnet_header.UDP:
             return False
-        prefix = vnet_header.without_offload(frame)
-        return all(tap.write_data(prefix + packet) for packet in packets(frame))
+        headers = vnet_header.without_offload(frame)
+        return all(tap.write_data(headers + packet) for packet in packets(frame))
 
     # Commands
 
@@ -418,7 +423,7 @@ class Sleeve:
     def _send(self, command: SendMessage) -> None:
         path = self._paths.by_id.get(command.path)
         if path is not None:
-            with self.socket.using_reserve():
+            with self.socket.using_reserve():  # probes must pass even if frames fill the send buffer
                 path.message(command)
 
     def _set_short_ids(self, command: SetPeerNames) -> None:

@@ -2,6 +2,9 @@
 
 It removes any kernel data path, and adds a TAP device to the bridge. All frames between hosts pass through
 the daemon, which sends them by the sleeve. This is slower, and works only while the daemon runs.
+
+The ``Switch`` forwards the frames in place of the eBPF programs. It learns the *place* of each MAC address:
+the ``peer`` that has it, and when it was last ``seen``.
 """
 
 import asyncio
@@ -104,7 +107,7 @@ class UserSpacePath:
 
     def last_seen(self) -> dict[bytes, float]:
         """The Unix time of the last frame from each known MAC address."""
-        start = time.time() - time.monotonic()
+        start = time.time() - time.monotonic()  # the Unix time at which the monotonic clock was 0
         return {mac: start + place.seen for mac, place in self._switch.places().items()}
 
     def traffic(self, peer: ShortId) -> Traffic:
@@ -130,7 +133,7 @@ class UserSpacePath:
         return {counter: self._switch.counters[counter] for counter in Counter}
 
     def refresh(self) -> None:
-        """Nothing to do: see ``KernelPath``."""
+        """Nothing to do. Only ``KernelPath`` has failed writes to retry, and multicast maps that expire."""
 
     def describe(self) -> list[KernelObject]:
         """The desired state of the TAP device."""
@@ -145,7 +148,10 @@ class UserSpacePath:
         return [self.tap.name] if interfaces.name_of(self.tap.ifindex) is None else []
 
     async def recreate(self, port: int, mtu: int) -> UserSpacePath:
-        """Create a new path after another process removed the interface of this one. Raises UserError."""
+        """Create a new path after another process removed the interface of this one. Raises UserError.
+
+        Only ``KernelPath`` needs the ``port``.
+        """
         self.tap.close()
         path = await UserSpacePath.ensure(self.names.bridge, mtu, self.reason)
         path._switch.continue_counters(self._switch)

@@ -10,6 +10,9 @@ Each entry keeps its addresses by source:
 - ``announced``: the host lists the address as its own.
 - ``dialled``: another host has connected to it there.
 - ``guessed``: its connections came from this IP address. The port is a guess.
+
+Two further sources are this host's own experience, and are kept beside the entries: ``last_links`` and
+``direct_paths``. An ``Address`` is a pair of IP address and port.
 """
 
 import math
@@ -40,7 +43,7 @@ class AddressBook:
         self.entries = dict.fromkeys(config.known_peers, _UNKNOWN) | dict(config.address_book)
         """By host. This host has an entry too, which determines its site."""
         self.last_links = dict(config.known_peers)
-        """The address of each link that a restarted daemon must restore."""
+        """The address of each link that a restarted daemon must restore. Stored as the "known peers"."""
         self.direct_paths: dict[PeerName, Address] = {}
         """The address of each host that a direct path currently reaches at one of the host's own addresses,
         and not through its NAT router. These are not stored on disk."""
@@ -52,7 +55,9 @@ class AddressBook:
         self._saved_links, self._saved_entries = config.known_peers, config.address_book
         """What was last stored on disk."""
         self._is_unsaved = False
+        """There are changes, for which ``follow_topology`` schedules a save."""
         self._save_at = math.inf
+        """When ``collect`` saves. Infinite if no save is scheduled; minus infinity means immediately."""
 
     # -- sources -----------------------------------------------------------------------------------------
 
@@ -68,7 +73,7 @@ class AddressBook:
         elif known is None or known[0] != remote[0]:
             self.last_links[peer] = remote[0], self._port
         self.entries.setdefault(peer, _UNKNOWN)
-        self._transient.pop(peer, None)
+        self._transient.pop(peer, None)  # a link makes the entry permanent
         self._is_unsaved = True
 
     def retire_link(self, peer: PeerName) -> None:
@@ -89,7 +94,10 @@ class AddressBook:
         )
 
     def note_announced(self, peer: PeerName, announcement: HostAddresses) -> bool:
-        """The peer has announced its own addresses and its subnet. Returns whether it withdrew any."""
+        """The peer has announced its own addresses and its subnet. Returns whether it withdrew any.
+
+        An IP address that it no longer announces is also deleted from ``dialled`` and ``guessed``.
+        """
         entry = self.entries.get(peer, _UNKNOWN)
         if (entry.announced, entry.subnet) == (announcement.announced, announcement.subnet):
             return False
@@ -137,6 +145,11 @@ class AddressBook:
             self._save_at = min(self._save_at, now + SAVE_SECONDS)
 
     def _put(self, peer: PeerName, entry: HostAddresses) -> None:
+        """Set the entry of a host in the topology; other hosts are ignored.
+
+        A first entry is transient if the host is a *placeholder*: others list it, but its description has not
+        arrived.
+        """
         description = self._topology.peers.get(peer)
         if description is None or entry == self.entries.get(peer, _UNKNOWN):
             return

@@ -1,6 +1,10 @@
 """Reports the dial targets for ``tulle status``.
 
 A *seed* is a configured target that only served to find the cluster.
+
+A view has two ways to say that a missing link is harmless. The state IGNORED: this host needs no link to the
+target's host, or cannot reach that address anyway. The flag ``unneeded``: the target is a seed that has
+failed, and no host is missing at its address.
 """
 
 from tulle.mesh.dialing.address_book import AddressBook
@@ -67,9 +71,9 @@ class TargetStatus:
         link = self._table.link_at(target.address)
         state = target.state(link)
         has_left = target.peer in self.left and target.peer not in self._topology.peers
+        # The host is in the mesh, and the link plan does not ask for a link to it at this target.
         needs_no_link = target.peer in self._topology.peers and self._table.need(target) is not Need.LINK
         if link is None and (has_left or needs_no_link or self._table.is_out_of_reach(target)):
-            # The missing link is not a problem.
             state = TargetState.IGNORED
         waiting = state in (TargetState.WAITING, TargetState.FAILED)
         return TargetView(
@@ -96,7 +100,8 @@ class TargetStatus:
         if target.failure in (DialFailure.REJECTED, DialFailure.HUNG):  # a daemon is there
             return False
         other_hosts = self._book.searchable_hosts()  # the hosts that this host dials if it loses them
-        # Each link records its address's preference, which is above 0 for a configured target.
+        # A link to a configured target has a preference above 0, and ``highest`` remembers the highest
+        # preference of all links, even across restarts.
         has_had_links = self._seen.highest > 0
         is_last_host = not other_hosts and has_had_links  # all other hosts have been removed
         if not self._links.up and not is_last_host:  # the cluster is still to be found

@@ -1,12 +1,20 @@
 """Says which host owns each service and volume of a project, and why another host must not run a container.
 
 A claim on data covers a service together with the volumes that the service writes to. The claims are taken in
-the order of their rank. A claim is *beaten* if a better claim of another host has its service, or if better
-claims have all its volumes. Otherwise it *stands*. So one host wins a service as a whole, even if the service
-shares a volume with a service on another host.
+the order of their ``rank``, which compares their ``generation`` first: a first start in the cluster has the
+generation FIRST, and a user's command makes a higher one.
 
-A claim of the kind UNCLAIMED is a *notice*: its host has files in a volume that no host owns. The module
-``notices`` also explains the kind LATECOMER.
+A claim is *beaten* if a better claim of another host has its service, or if better claims have all its
+volumes. Otherwise it *stands*, as does any claim without volumes. So one host wins a service as a whole, even
+if the service shares a volume with a service on another host.
+
+Besides these claims of the kind DATA, hosts gossip claims that only state a fact:
+
+- UNCLAIMED, a *notice*: its host has files in a volume that no host owns.
+- LATECOMER: like a notice, but another host had the volume first, so it blocks no host.
+- OUTDATED, a *mark*: its host's copy of a volume has lost against another host's copy.
+- LOST: preserves the claim ``about``, whose host has left the cluster. ``detail`` is that host's name.
+- ENDED: cancels another host's claim. ``endings.of(claim)`` finds it.
 """
 
 from collections.abc import Iterable, Iterator, Sequence, Set
@@ -47,11 +55,11 @@ class DataOwners:
         self.claims = list(claims)
         self.endings = Endings(self.claims)
         self.lost: dict[Claim, str] = {
-            claim.about: claim.detail
-            for claim in self.of_kind(ClaimKind.LOST)
-            if claim.about is not None
-            and claim.about.kind is ClaimKind.DATA
-            and claim.about.host not in members
+            statement.about: statement.detail
+            for statement in self.of_kind(ClaimKind.LOST)
+            if statement.about is not None
+            and statement.about.kind is ClaimKind.DATA
+            and statement.about.host not in members
         }
         """The claims on data of hosts that have left, each with the name of its host."""
         on_data = [*self.of_kind(ClaimKind.DATA), *self.lost]
@@ -61,12 +69,17 @@ class DataOwners:
         """The claims in effect, the best one first."""
         self.beaten: list[Claim] = []
         self._owned_volumes: list[tuple[Claim, list[Volume]]] = []  # the volumes that each claim has won
+        # The best claim comes first, because ``kept_volumes`` compares each with those that stand so far.
         for claim in sorted(on_data, key=lambda claim: (rank(claim), claim.subject), reverse=True):
-            if (claim.host, claim.service) not in inherited and not self.endings.of(claim):
-                kept = self.kept_volumes(claim)
-                is_beaten = volumes_of(claim) and not kept
-                (self.beaten if is_beaten else self.standing).append(claim)
-                self._owned_volumes += [(claim, kept)] if kept else []
+            if (claim.host, claim.service) in inherited or self.endings.of(claim):
+                continue
+            kept = self.kept_volumes(claim)
+            if volumes_of(claim) and not kept:
+                self.beaten.append(claim)
+            else:
+                self.standing.append(claim)
+            if kept:
+                self._owned_volumes.append((claim, kept))
 
     # -- who owns what ---------------------------------------------------------------------------------------
 
@@ -123,13 +136,14 @@ class DataOwners:
 
     def foreign_mounts(self, host: PeerName, container: LocalContainer) -> Iterator[Obstacle]:
         """The mounts of a container whose data is not this host's, the most important one first."""
-        if container.is_replicated:
+        if container.is_replicated:  # its service has separate data on each host
             return
-        of_service = [] if self.is_owner(host, container.service) else self.of_service(container.service)
+        # The claims by which other hosts own the service. They apply to every mount that it writes to.
+        rivals = [] if self.is_owner(host, container.service) else self.of_service(container.service)
         for mount in sorted(container.mounts, key=_importance):
             owners = self.of_volume(mount.volume)
-            if mount.access is Access.WRITES and of_service:
-                yield self._owned(mount, of_service)
+            if mount.access is Access.WRITES and rivals:
+                yield self._owned(mount, rivals)
             elif any(claim.host == host for claim in owners):
                 continue
             elif owners:
@@ -149,11 +163,13 @@ class DataOwners:
         backup, because they are removed before ``status`` could report them.
         """
         is_owner = self.is_owner(host, container.service)
-        members = (each for each in (container, *siblings) if each.service == container.service)
-        if container.is_replicated or (is_owner and not all(each.is_one_off for each in members)):
+        same_service = (each for each in (container, *siblings) if each.service == container.service)
+        if container.is_replicated or (is_owner and not all(each.is_one_off for each in same_service)):
             return None
-        if (obstacle := next(self.foreign_mounts(host, container), None)) is not None or is_owner:
+        if (obstacle := next(self.foreign_mounts(host, container), None)) is not None:
             return obstacle
+        if is_owner:  # notices only stop a first start
+            return None
         notices = [notice for notice in self.of_kind(ClaimKind.UNCLAIMED) if notice.host != host]
         scratch = scratch_keys([container, *siblings]) if notices else set()
         for mount in container.mounts:
@@ -172,6 +188,7 @@ class DataOwners:
         if mount.volume.storage is not Storage.NAMED:
             return mount.has_files
         latecomers = (claim for claim in self.of_kind(ClaimKind.LATECOMER) if claim.host == host)
+        # The files in such a volume probably come from the image, and not from a user.
         is_late = mount.is_new or any(covers(claim, mount.volume) for claim in latecomers)
         return mount.has_files and mount.access is not Access.WRITES and not is_late
 
@@ -185,7 +202,7 @@ def scratch_keys(containers: Iterable[LocalContainer]) -> set[str]:
     for container in containers:
         for mount in container.mounts:
             keys[mount.access].add(mount.volume.key)
-    return keys[Access.SCRATCH] - keys[Access.WRITES] - {""}
+    return keys[Access.SCRATCH] - keys[Access.WRITES] - {""}  # "": a mount without a key
 
 
 def _importance(mount: Mount) -> tuple[bool, bool, bool]:
@@ -197,9 +214,13 @@ def _importance(mount: Mount) -> tuple[bool, bool, bool]:
 def _displaces(better: Claim, claim: Claim) -> bool:
     """Whether ``better`` takes from ``claim`` the service or the volumes that both cover.
 
-    Claims that 0.16 allowed side by side, such as those of two services with the same volume, do not displace
-    each other. Only a user's command ends that. A claim's *subject* is its service, together with the
-    ``container_name`` and ``hostname``.
+    Normally, the higher rank does. But the release 0.16 allowed two kinds of claims side by side:
+
+    - ``is_shared``: the claims of a service that ran on several hosts.
+    - ``is_from_before``: any claim made under the rules of 0.16. It could have the same volume as a claim
+      with another *subject*, which is the service together with the ``container_name`` and ``hostname``.
+
+    Only a higher generation ends that, and only if it has the same subject or comes from a user's command.
     """
     if better.host == claim.host or rank(better) < rank(claim) or not volumes_of(better):
         return False

@@ -11,6 +11,9 @@ decides:
 5. It starts on the first connected, permanent host by name that has the project, or else here.
 
 A group with data never gets several hosts, so for such a group the label only limits the rules 3 to 5.
+
+"Here" is the host on which the command runs. A ``Replica`` is a container of a service, on any host.
+``data_owners`` explains the claims, notices and marks from which rule 1 learns where the data is.
 """
 
 from collections.abc import Iterable, Sequence, Set
@@ -113,9 +116,14 @@ def groups(services: Sequence[Service]) -> list[list[Service]]:
     """The sets of services that must run on the same host, each sorted by name."""
     found: list[list[Service]] = []
     for service in services:
-        tied = [group for group in found if any(_ties(service, one) or _ties(one, service) for one in group)]
-        found = [group for group in found if not any(group is other for other in tied)]
-        found.append(sorted([service, *(one for group in tied for one in group)], key=lambda one: one.name))
+        merged = [service]  # grows by each group to which the service is tied
+        separate: list[list[Service]] = []
+        for group in found:
+            if any(_ties(service, member) or _ties(member, service) for member in group):
+                merged += group
+            else:
+                separate.append(group)
+        found = [*separate, sorted(merged, key=lambda member: member.name)]
     return found
 
 
@@ -130,7 +138,9 @@ def _ties(one: Service, other: Service) -> bool:
 def place(services: Sequence[Service], cluster: Cluster, named: Set[str] = frozenset()) -> Plan:
     """``named``: the services on the command line. Raises UserError if labels cannot be followed."""
     planner = _Planner(cluster, named)
-    decided = {name: each for group in groups(services) for name, each in planner.decide(group).items()}
+    decided: dict[str, _Decision] = {}  # by service
+    for group in groups(services):
+        decided |= planner.decide(group)
     placements = [planner.describe(each, decided) for each in sorted(services, key=lambda each: each.name)]
     remove = [
         replica
@@ -142,6 +152,8 @@ def place(services: Sequence[Service], cluster: Cluster, named: Set[str] = froze
 
 
 class _Decision(msgspec.Struct, frozen=True):
+    """Where one service runs. ``hosts`` is empty if it is left out (``Rule.UNDECIDED``)."""
+
     hosts: Set[PeerName]
     rule: Rule
     reason: str
@@ -156,6 +168,7 @@ class _Planner:
     def decide(self, group: Sequence[Service]) -> dict[str, _Decision]:
         """Place one group. Returns the decision for each of its services."""
         labelled = [(service, self._listed(service)) for service in group if service.label is not None]
+        # The hosts that every label lists. Without labels, all hosts are allowed.
         allowed = set(self._hosts).intersection(*(hosts for _, hosts in labelled))
         if not allowed:
             names = " and ".join(service.name for service, _ in labelled)
@@ -171,6 +184,7 @@ class _Planner:
                 raise self._contradiction(service, decision.hosts)
         by_other_rules = self._without_owner(group, allowed, has_label=bool(labelled))
         decided = {name: decision or by_other_rules for name, decision in by_data.items()}
+        # Finally, leave out the services that this host would refuse to start.
         decided |= self._refused_here(group, decided)
         return decided | self._without_port(group, decided)
 
@@ -186,30 +200,41 @@ class _Planner:
         partners = sorted(group, key=lambda one: (one is not service, one.name not in service.attached_to))
         for partner in partners:
             if claims := self._claims(partner):
-                owner = claims[0].service
-                if claims[0] in self._owners.lost:
-                    host = self._owners.lost[claims[0]]
-                    return self._undecided(f"the data of {owner} has left the cluster with {host}", owner)
-                hosts = {claim.host for claim in claims if claim not in self._owners.lost}
-                return _Decision(
-                    hosts, Rule.DATA, "has its data" if owner == service.name else f"with {owner}"
-                )
+                return self._by_claims(service, claims)
+        return self._by_unclaimed_files(partners)
+
+    def _by_claims(self, service: Service, claims: Sequence[Claim]) -> _Decision:
+        """Place a service with the data of these claims, the best one first."""
+        best, lost = claims[0], self._owners.lost
+        if best in lost:
+            facts = f"the data of {best.service} has left the cluster with {lost[best]}"
+            return self._undecided(facts, best.service)
+        hosts = {claim.host for claim in claims if claim not in lost}
+        reason = "has its data" if best.service == service.name else f"with {best.service}"
+        return _Decision(hosts, Rule.DATA, reason)
+
+    def _by_unclaimed_files(self, group: Sequence[Service]) -> _Decision | None:
+        """Place a group without claims on the host that has files in its volumes; None if no files decide."""
         written = [mount for member in group for mount in member.written]
-        # No host has a claim, so unclaimed files decide. Those in named volumes or a data store are data.
-        in_volumes = self._with_files(mount for mount in written if mount.volume.storage is Storage.NAMED)
-        of_stores = [
+        store_mounts = [
             mount for member in group for mount in member.written if mount.source in member.store_directories
         ]
-        in_stores = self._with_files(of_stores) | {self._me for mount in of_stores if mount.has_files}
-        copies = in_volumes | in_stores  # the hosts that have data
-        if len(copies) > 1:
-            writer = next(partner.name for partner in partners if partner.written)
-            return self._undecided(f"{' and '.join(self._names(copies))} have files in its volumes", writer)
-        # Users copy directories to each host, so files in them decide only if this host has none.
-        hosts = in_volumes or self._with_files(mount for mount in written if not mount.has_files)
-        return (
-            _Decision({min(hosts, key=self._order)}, Rule.DATA, "has files in its volumes") if hosts else None
-        )
+        # Files in named volumes and in a data store's directories are data. If several hosts have data, a
+        # user must choose.
+        volume_hosts = self._with_files(mount for mount in written if mount.volume.storage is Storage.NAMED)
+        store_hosts = self._with_files(store_mounts)
+        if any(mount.has_files for mount in store_mounts):  # ``has_files`` is about this host
+            store_hosts.add(self._me)
+        data_hosts = volume_hosts | store_hosts
+        if len(data_hosts) > 1:
+            writer = next(member.name for member in group if member.written)
+            facts = f"{' and '.join(self._names(data_hosts))} have files in its volumes"
+            return self._undecided(facts, writer)
+        # Users copy directories to each host, so files in a directory decide only if it is empty here.
+        hosts = volume_hosts or self._with_files(mount for mount in written if not mount.has_files)
+        if not hosts:
+            return None
+        return _Decision({min(hosts, key=self._order)}, Rule.DATA, "has files in its volumes")
 
     def _claims(self, service: Service) -> list[Claim]:
         """The claims on a service, or else the first claim on a volume that it mounts."""
@@ -229,7 +254,7 @@ class _Planner:
         The services that this host owns still run.
         """
         here = [service for service in group if self._me in decided[service.name].hosts]
-        containers = [
+        containers = [  # as Compose would create them
             LocalContainer(id="", subject=one.name, mounts=one.mounts, is_replicated=one.is_replicated)
             for one in here
         ]
@@ -253,7 +278,9 @@ class _Planner:
                 raise UserError(f"cannot start {service.name}: {service.port_refusal}", 409)
             self.warnings.append(f"{service.name} is left out: {service.port_refusal}")
             left_out[service.name] = _Decision(set(), Rule.UNDECIDED, "another project has its port")
-        for _ in here if left_out else ():  # each round adds the sidecars of the previous round's services
+        if not left_out:
+            return {}
+        for _ in range(len(here)):  # a sidecar can have sidecars, and no such chain is longer than this
             for service in here:
                 if needed := service.attached_to & left_out.keys():
                     left_out.setdefault(service.name, _Decision(set(), Rule.UNDECIDED, f"with {min(needed)}"))
@@ -290,7 +317,10 @@ class _Planner:
         return hosts
 
     def _without_owner(self, group: Sequence[Service], allowed: set[PeerName], has_label: bool) -> _Decision:
-        """Place a group whose data no host owns. ``allowed``: the hosts that all its labels list."""
+        """Place a group whose data no host owns. ``allowed``: the hosts that all its labels list.
+
+        After the label, rule 1 gets a second chance, for restored files that only this host knows about.
+        """
         names, has_data = {service.name for service in group}, any(service.written for service in group)
         if has_label and (not has_data or len(allowed) == 1):
             labelled = [service.name for service in group if service.label is not None]
@@ -298,6 +328,7 @@ class _Planner:
         outdated = self._with_outdated_copy(group)
         if self._me in allowed - outdated and any(service.has_restored_files for service in group):
             return _Decision({self._me}, Rule.DATA, "has files in its volumes")
+        # The allowed hosts that have containers of the group.
         present = allowed & {replica.host for replica in self._cluster.replicas if replica.service in names}
         if has_data and present:  # a group with data gets only one host
             present = {self._me if self._me in present else min(present, key=self._order)}
@@ -305,6 +336,10 @@ class _Planner:
             return _Decision({self._me} if has_data else {self._me, *present}, Rule.NAMED, "you specified it")
         if present:
             return _Decision(present, Rule.STAYS, "has its container")
+        return self._as_new(allowed, outdated, has_label)
+
+    def _as_new(self, allowed: set[PeerName], outdated: set[PeerName], has_label: bool) -> _Decision:
+        """Rule 5. ``outdated``: the hosts that have an outdated copy of the group's data."""
         with_project = {replica.host for replica in self._cluster.replicas}
         with_project |= {claim.host for claim in self._owners.standing}
         usable = {
@@ -326,6 +361,7 @@ class _Planner:
     def describe(self, service: Service, decided: dict[str, _Decision]) -> Placement:
         """The service's row in the command's output. ``decided`` has the decisions for all services."""
         decision = decided[service.name]
+        # In the row of "web" itself, "label tulle.hosts of web" becomes "label tulle.hosts".
         notes = [decision.reason.removesuffix(f" of {service.name}")]
         if decision.rule in (Rule.STAYS, Rule.NAMED) and len(decision.hosts) > 1:
             notes.append(f"on several hosts without the label {HOSTS}")
@@ -358,6 +394,7 @@ class _Planner:
         )
 
     def _order(self, host: PeerName) -> tuple[str, PeerName]:
+        """The sort key with which all hosts choose the same one of several candidates."""
         return self._hosts[host].name, host
 
     def _names(self, hosts: Iterable[PeerName]) -> list[str]:

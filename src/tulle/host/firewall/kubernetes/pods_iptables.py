@@ -3,8 +3,9 @@
 - ``existing`` and ``remove`` find and delete the chains of other software.
 - ``kube_proxy_ranges`` reads from kube-proxy's rules which clients it does not masquerade.
 
-iptables keeps its chains either in nftables or in its legacy tables, and a node can have both. All functions
-block, and raise OSError.
+iptables keeps its chains either in nftables or in its legacy tables, and a node can have both. The legacy
+tables are read with `iptables -S`, which prints "-N CHAIN" for each custom chain, and "-A CHAIN ..." for each
+rule. All functions block, and raise OSError.
 """
 
 import errno
@@ -30,6 +31,7 @@ _MARKING_CHAINS = {"nat": "KUBE-MARK-MASQ", "kube-proxy": "mark-for-masquerade"}
 is for kube-proxy's iptables mode, and the second for its nftables mode.
 """
 _LEGACY_MARKING = re.compile(r"^-A KUBE-\S+ (?:! -s (\S+) )?.*-j KUBE-MARK-MASQ$", re.MULTILINE)
+"""A rule that jumps to the marking chain. The group is the exempt range in `! -s RANGE`, if there is one."""
 
 
 class IptablesChain(NamedTuple):
@@ -59,8 +61,9 @@ def remove(chain: IptablesChain) -> None:
         _remove_from_nftables(family, chain)
         rules = [shlex.split(line) for line in _legacy(version, chain.table, "-S").splitlines()]
         if ["-N", chain.name] in rules:
-            jumps = [["-D", *rule[1:]] for rule in rules if rule[-2:] == ["-j", chain.name]]
-            for command in (*jumps, ["-F", chain.name], ["-X", chain.name]):
+            delete_jumps = [["-D", *rule[1:]] for rule in rules if rule[-2:] == ["-j", chain.name]]
+            flush_chain, delete_chain = ["-F", chain.name], ["-X", chain.name]
+            for command in (*delete_jumps, flush_chain, delete_chain):
                 _legacy(version, chain.table, *command)
 
 
@@ -73,7 +76,7 @@ def _remove_from_nftables(family: str, chain: IptablesChain) -> None:
             for rule in _rules(kernel, family, chain.table, chain.parent)
             if rule.target == chain.name
         ]
-        requests.append((DELRULE, _place(chain.table, chain.name)))
+        requests.append((DELRULE, _place(chain.table, chain.name)))  # without a handle: all its rules
         requests.append(
             (DELCHAIN, text(nfnetlink.TABLE, chain.table) + text(nfnetlink.CHAIN_NAME, chain.name))
         )
@@ -98,8 +101,9 @@ def _exempt_sources(family: str) -> Iterator[IPv4Network | IPv6Network | None]:
     The rules can be in three places:
 
     - Rules in nftables that jump to one of the ``_MARKING_CHAINS``.
-    - The chain ``services``, since the nftables mode no longer has ``mark-for-masquerade``
-      (https://github.com/kubernetes/kubernetes/pull/135800).
+    - The chain ``services``. Since Kubernetes 1.36, the nftables mode sets the mark there, and no longer has
+      ``mark-for-masquerade`` (https://github.com/kubernetes/kubernetes/pull/135800). All rules of this chain
+      are examined.
     - Legacy iptables.
     """
     version = _VERSIONS[family]
@@ -109,7 +113,7 @@ def _exempt_sources(family: str) -> Iterator[IPv4Network | IPv6Network | None]:
         for message in messages:
             if marking.encode() in message.body and (rule := _parsed(message)).target == marking:
                 yield _negated_source(family, table, rule)
-    with NftSocket() as kernel:  # since 1.36, the mode nftables sets the mark in this chain
+    with NftSocket() as kernel:
         services = _rules(kernel, family, "kube-proxy", "services")
     yield from (_negated_source(family, "kube-proxy", rule) for rule in services)
     for source in _LEGACY_MARKING.findall(_legacy(version, "nat", "-S")):
@@ -119,9 +123,14 @@ def _exempt_sources(family: str) -> Iterator[IPv4Network | IPv6Network | None]:
 def _negated_source(family: str, table: str, rule: Rule) -> IPv4Network | IPv6Network | None:
     """The subnet in a rule's condition `! -s SUBNET`; None if it has no such condition."""
     with NftSocket() as kernel:
-        decoded, *_ = Decoder(kernel, FAMILIES[family], table).decode(rule)
-    spans = (each.values for each in decoded.conditions if each.field is Field.SOURCE and each.negated)
-    return next((subnet_of(span) for values in spans for span in values if isinstance(span, range)), None)
+        # Only a rule with a verdict map has several results.
+        decoded = Decoder(kernel, FAMILIES[family], table).decode(rule)[0]
+    for condition in decoded.conditions:
+        if condition.field is Field.SOURCE and condition.negated:
+            for value in condition.values:
+                if isinstance(value, range):  # a range of addresses, as integers
+                    return subnet_of(value)
+    return None
 
 
 def _place(table: str, chain: str) -> bytes:

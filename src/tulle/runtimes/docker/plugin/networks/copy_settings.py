@@ -3,6 +3,9 @@
 Tools such as Ansible compare ``docker network inspect`` with their task, and create the network again if
 they differ. So each copy shows what the user asked for, including the settings that tulle does not use.
 
+``listed`` is a Docker network as the Engine API shows it, and ``record`` is what tulle's driver has stored
+about it. ``record.gateway`` is None unless the gateway looked like a user's choice to the driver.
+
 A copy shows the first of three gateway addresses that is set:
 
 1. ``Network.gateway``: a gateway that the user chose.
@@ -10,7 +13,7 @@ A copy shows the first of three gateway addresses that is set:
 3. ``_Declared.gateway``: whatever the original network shows. tulle does not use it.
 """
 
-from ipaddress import IPv4Address
+from ipaddress import IPv4Address, IPv4Network
 
 import msgspec
 
@@ -43,9 +46,9 @@ def definition(listed: ListedNetwork, record: NetworkRecord, engine: str, in_sha
     responds at that address (``HOST_ADDRESS``), unless tulle could allocate it to a container.
     """
     gateway = IPv4Address(record.gateway or record.subnet.network_address + 1)
-    is_default = record.gateway is None or any(
-        gateway in (part.network_address, part.network_address + 1)  # which one depends on Docker's version
-        for part in listed.ip_ranges()
+    # With --ip-range, Docker's default is that range's first or second address, depending on its version.
+    is_default_gateway = record.gateway is None or any(
+        gateway in (ip_range.network_address, ip_range.network_address + 1) for ip_range in listed.ip_ranges()
     )
     labels = dict(listed.labels or {})
     if listed.enable_ipv6:
@@ -55,14 +58,14 @@ def definition(listed: ListedNetwork, record: NetworkRecord, engine: str, in_sha
     if ip_ranges := listed.ip_ranges():
         labels[IP_RANGE] = str(ip_ranges[0])
     # tulle allocates nothing in the lowest quarter of the subnet, unless that is in the cluster's range.
-    if is_default and not in_shared_range and gateway in next(record.subnet.subnets(prefixlen_diff=2)):
+    if is_default_gateway and not in_shared_range and gateway in _lowest_quarter(record.subnet):
         labels[HOST_ADDRESS] = str(gateway)
     network = Network(
         name=listed.name,
         subnet=record.subnet_text,
         engine=engine,
         internal=record.internal,
-        gateway="" if is_default else str(gateway),
+        gateway="" if is_default_gateway else str(gateway),
         shared=record.reserved,  # never allocated automatically, so any container may use them
         options=listed.options or {},
         labels=labels,
@@ -70,8 +73,16 @@ def definition(listed: ListedNetwork, record: NetworkRecord, engine: str, in_sha
     return _with_declared(network, listed)
 
 
+def _lowest_quarter(subnet: IPv4Network) -> IPv4Network:
+    return next(subnet.subnets(prefixlen_diff=2))
+
+
 def definition_of_copy(listed: ListedNetwork, record: NetworkRecord, engine: str) -> Network:
-    """The inverse of ``creation_request``. A network that this ``engine`` has created gets its ID back."""
+    """The inverse of ``creation_request``: rebuilds a lost definition from its copy.
+
+    A network's ID is derived from its definition. So a network that this ``engine`` has created gets its ID
+    back.
+    """
     network = Network(
         name=listed.name,
         subnet=record.subnet_text,
@@ -81,6 +92,7 @@ def definition_of_copy(listed: ListedNetwork, record: NetworkRecord, engine: str
         options=listed.options or {},
         labels=listed.labels or {},
     )
+    # A gateway that the copy only shows (the third in the module's list) is not part of the definition.
     is_chosen = record.gateway is not None and record.gateway != _declared(network).gateway
     return msgspec.structs.replace(network, gateway=record.gateway) if is_chosen else network
 
@@ -105,17 +117,18 @@ def creation_request(network: Network, name: str, driver: str, host_has_ipv6: bo
     """The body for ``POST /networks/create``."""
     declared = _declared(network)
     gateway = _gateway(network) or declared.gateway
-    is_inside = network.ip_range is not None and network.ip_range.subnet_of(network.range)
-    ip_range = str(network.ip_range) if is_inside else ""
+    is_range_in_subnet = network.ip_range is not None and network.ip_range.subnet_of(network.range)
+    ip_range = str(network.ip_range) if is_range_in_subnet else ""
     configs = [IpamConfig(network.subnet, gateway, ip_range, auxiliary=declared.auxiliary or None)]
     has_ipv6 = network.labels.get(IPV6_LABEL) == "true" and host_has_ipv6
-    ipv6_subnet = network.engine_ipv6_subnet
+    ipv6_subnet = network.engine_ipv6_subnet  # the original's; tulle's own subnets are inside PREFIX
     if has_ipv6 and ipv6_subnet is not None and not ipv6_subnet.overlaps(PREFIX):
         # The copy gets two IPv6 subnets: tulle's, and the subnet of the original network. Docker takes
         # automatic addresses from the first, and a fixed address from the subnet that contains it.
         ipv6 = declared.ipv6 or IpamConfig(str(ipv6_subnet))
         configs.append(IpamConfig(str(subnet_with_prefix(network.range))))
-        configs.append(msgspec.structs.replace(ipv6, gateway=ipv6.gateway.partition("/")[0]))
+        without_prefix_length = ipv6.gateway.partition("/")[0]
+        configs.append(msgspec.structs.replace(ipv6, gateway=without_prefix_length))
     return {
         "Name": name,
         "Driver": driver,

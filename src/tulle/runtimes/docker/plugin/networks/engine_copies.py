@@ -29,7 +29,11 @@ log = logging.getLogger(__name__)
 
 
 class EngineCopies:
-    """Carries out what ``isolated_network_sync`` decides. ``status`` reports Docker's refusals."""
+    """Carries out what ``isolated_network_sync`` decides.
+
+    Requests go through ``status.attempt``, which catches a refusal by Docker, reports it as a problem, and
+    backs off. ``driver`` (``--plugin-name``) is only the suffix of names: a copy's driver is always DRIVER.
+    """
 
     def __init__(
         self, engine: DockerClient, networks: IsolatedNetworks, ipam: Ipam, driver: str, status: NetworkStatus
@@ -51,11 +55,15 @@ class EngineCopies:
         wanted = creation_request(network, self.name_of(network), DRIVER, uses_ipv6())
         if attachable:
             wanted["Attachable"] = True
-        self._networks.end_reuse(network.range)  # Docker must not choose this subnet for another network
+        # Reserve the subnet again if it was released, so that Docker does not choose it for another network.
+        self._networks.end_reuse(network.range)
         self._ipam.creating = network  # Docker's pool request will not say which network it is for
         try:
-            describe = partial(unusable_network, network.name)
-            await self._status.attempt(network.id, partial(self.request, wanted), describe)
+            await self._status.attempt(
+                key=network.id,
+                work=partial(self.request, wanted),
+                describe=partial(unusable_network, network.name),
+            )
         finally:
             self._ipam.creating = None
 
@@ -73,9 +81,11 @@ class EngineCopies:
         """Remove a copy. A refusal is reported only if it lasts, because the engine reports the last
         container's exit before it allows the removal.
         """
-        remove = partial(self._remove_unless_used, record, name)
         await self._status.attempt(
-            f"remove {record.ident}", remove, partial(refused_removal, name), REPORT_DELAY
+            key=f"remove {record.ident}",  # ``ident`` is the Docker ID, and ``network_id`` the cluster's
+            work=partial(self._remove_unless_used, record, name),
+            describe=partial(refused_removal, name),
+            report_delay=REPORT_DELAY,
         )
 
     async def _remove_unless_used(self, record: NetworkRecord, name: str) -> None:
@@ -84,10 +94,10 @@ class EngineCopies:
             await remove_network(self._engine, record.ident)
         except EngineRefused:
             self.removing.discard(record.ident)
-            # A refusal is normal while it is in use.
+            # A refusal is normal while this host has running containers on the network.
             if not self._networks.channel.hosts.uses(record.network_id):
                 raise
         else:
             self.removing.discard(record.ident)
             log.info("the network %s was removed", name)
-            self._status.retry_now()
+            self._status.retry_now()  # this copy may have conflicted with another network
