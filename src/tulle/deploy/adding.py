@@ -10,6 +10,7 @@ has the credentials. The undo script disables the service before it removes eith
 ``caller`` is the source address of the SSH connection, as the new host sees it. ``place`` is a temporary
 directory on the new host, with the package and the undo script. In the shell scripts, commands such as
 ``copy_atomically`` are functions of ``on_host.sh``, and ``$settings`` is /etc/default/tulle.
+A ``Survey`` is the new host's state before any change. Its ``version`` is "" if it has no tulle package.
 """
 
 import json
@@ -110,6 +111,7 @@ class Cluster:
         This creates a join token, and adds its cancellation to ``on_failure``. ``kept``: the flags for which
         the new host keeps its own values.
         """
+        # ``or_open``: an unauthenticated cluster returns an empty token instead of an error.
         response = self._client.post("invite", body={"hours": 1, "or_open": True})
         if response.get("id"):
             on_failure.callback(self._cancel_token, response["id"])
@@ -118,10 +120,12 @@ class Cluster:
         peers = response["peers"]
         if own := self.address(caller):
             peers = [own, *(target for target in peers if _may_reach(own, target))]
-        # ``options`` alternates flags and values. The new host needs these; it may override the ``defaults``.
+        # The options that all hosts of the cluster need. The response alternates flags and values.
         options = dict(zip(response["options"][::2], response["options"][1::2], strict=True))
-        names = names_for_domain(options.get("--dns-domain"))
-        defaults = {f"--{field.replace('_', '-')}": name for field, name in names.items()}
+        # The defaults, which ``kept`` overrides: Weave Net's names for the bridge and the like, if the
+        # cluster has migrated from it, and further options that a new host inherits from its cluster.
+        weave_names = names_for_domain(options.get("--dns-domain"))
+        defaults = {f"--{field.replace('_', '-')}": name for field, name in weave_names.items()}
         defaults |= response.get("inherited", {})
         options |= {flag: text for flag, text in defaults.items() if flag not in kept}
         return {
@@ -158,8 +162,8 @@ def add(shell: Shell, package: Package, cluster: Cluster, report_step: ReportSte
     if host.has_daemon:
         return _update(shell, package, cluster, host, report_step)
     package = package.for_host(host.machine, host.format)
-    check(host, package)
-    cluster.check()
+    check(host, package)  # that the package can work there
+    cluster.check()  # that the user has not interrupted
     with workplace(shell, _undo_script(host)) as place:
         shell.run(f"copy_atomically $settings {place}/settings")
         try:
@@ -173,7 +177,7 @@ def add(shell: Shell, package: Package, cluster: Cluster, report_step: ReportSte
 def _undo_script(host: Survey) -> str:
     """The script that restores a host to its surveyed state."""
     if not (host.version or host.has_state or host.has_settings):
-        return "remove_package"
+        return "remove_package"  # with the settings and the state; ``remove_program`` leaves those
     steps = [] if host.has_state else ["remove_state"]
     steps += [
         "disable_service",
@@ -244,6 +248,7 @@ def _update(
         return Outcome("connected already", modified=False)
     with _UPGRADES:
         cluster.check()
+        # A newer package may bring upgrade checks, which find out whether it would change who has access.
         if has_checks(package, host) and run_checks(shell, package_for(host, package), host).findings:
             raise UserError(
                 f"it is connected already, but its upgrade would change who has access; `tulle host upgrade"

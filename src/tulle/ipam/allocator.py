@@ -95,7 +95,8 @@ class Allocator:
         # The parts that ask other peers for space.
         self._space_requests = space_requests = messages.space_requests
         self.pending = PendingRequests(owned, space_requests, journal, peers)
-        self.reclaimer = Reclaimer(owned, space_requests, journal, peers)  # for ``owned.conflicts``
+        # Asks for the ``owned.conflicts``: addresses in use here that another peer owns.
+        self.reclaimer = Reclaimer(owned, space_requests, journal, peers)
         self.pieces = LentPieces(owned, messages, rng)
         self.blocks = BlockRequests(owned, space_requests, config.reserve, rng)
         self._prefetches = _prefetches(config, owned, space_requests, rng)  # ask before space is needed
@@ -251,7 +252,7 @@ class Allocator:
             self.pending.retry(now)
             self._update_prefetches(now)
 
-    # -- the channel
+    # -- the channel (``mesh.channel``). The ring is always sent whole, so the gossip key ``STATE`` covers it.
 
     def encode_all(self, dialect: str, now: Instant) -> list[bytes]:
         """Our state; empty while a part of it is not on disk."""
@@ -270,13 +271,14 @@ class Allocator:
         before = self.owned.ring
         self._messages.merge_state(weave.decode_state(payload), sender, may_reply=broadcast, now=now)
         self._after_merge(before, now)
-        return Merged(STATE, STATE if self.owned.ring is not before else NO_KEYS)
+        return Merged(received=STATE, fresh=STATE if self.owned.ring is not before else NO_KEYS)
 
     def digest(self, fine: bool, now: Instant) -> bytes:
         """The ring's digest, which peers compare instead of whole rings (``mesh.channel.Comparable``).
 
         An empty digest makes the mesh send the complete state. It is empty while the state is not on disk. It
-        is also empty while there is no ring, unless a peer asks for the ``fine`` digest.
+        is also empty while there is no ring, unless a peer asks for the ``fine`` digest, which the mesh does
+        when that peer's ``compare`` has returned None.
         """
         if self._journal.dirty or not (fine or self.owned.has_ring):
             return b""
@@ -291,10 +293,12 @@ class Allocator:
         return NO_KEYS if fine else None
 
     def receive(self, dialect: str, payload: bytes, src: PeerName, now: Instant) -> None:
+        """Handle a message that ``src`` has sent only to this peer."""
         before = self.owned.ring
         match weave.decode_direct(payload):
             case weave.SpaceRequest(wanted):
                 # A request outside the range only asks for our ring, as a peer does before a takeover.
+                # So report the foreign addresses in use here: the peer then gives them to us.
                 if self._messages.is_about_ring(wanted):
                     self._messages.send_in_use(src, self._in_use(), now)
                 self._messages.handle_space_request(wanted, src, now)
@@ -334,7 +338,8 @@ class Allocator:
             self.pending.retry(now)
         if now.mono < self._next_tick:
             return
-        self._next_tick = now.mono + (TULLE_TIMEOUT if self.peers.natives else TICK)
+        reaches_tulle_peer = bool(self.peers.natives)
+        self._next_tick = now.mono + (TULLE_TIMEOUT if reaches_tulle_peer else TICK)
         self._space_requests.forget_denials(now)
         if self.peers.reachable:
             self._free_counts.correct_if_due(now.mono)
@@ -346,12 +351,12 @@ class Allocator:
 
     def next_deadline(self) -> float:
         """When ``tick`` has something to do; infinite if nothing waits."""
-        busy = (
+        needs_retries = (
             self.pending.waiting
             or (self.owned.conflicts and not self.leaving)
             or (self._election.started and not self.owned.has_ring)
         )
-        due = self._next_tick if busy else math.inf
+        due = self._next_tick if needs_retries else math.inf
         if self.peers.reachable and self.owned.free_counts_changed:
             due = min(due, max(self._next_tick, self._free_counts.next_correction))
         if not self.leaving:
@@ -415,6 +420,7 @@ def _prefetches(
     subnet, reserve = config.default_subnet, config.reserve
     if reserve is None or reserve == subnet:
         return [Prefetch(owned, space_requests, host_range(subnet), rng)]
+    # If the reserve is a part of the default subnet, that subnet's requests use it only as a last resort.
     avoided = network_range(reserve) if reserve.subnet_of(subnet) else None
     for_reserve = Prefetch(owned, space_requests, host_range(reserve), rng, is_reserve=True)
     return [

@@ -8,7 +8,16 @@ description of itself. A lease goes through three stages:
 3. ``withdraw`` frees the slot, once the host's addresses are reclaimed.
 
 To agree on the removal of a host that has vanished, each permanent host also publishes a ``report`` of the
-ephemeral hosts that are *overdue* there: its last grant to them has run out.
+ephemeral hosts that are *overdue* there: its last renewal of their lease has run out.
+
+A *slot* says what a statement is about, and a later statement replaces the signer's earlier statement of the
+same kind in that slot:
+
+    kind        slot
+    LEASE       a number, which is reused
+    TOKEN_END   the public key of the revoked join token or host
+    ADOPTION    the host key of the former sponsor
+    OVERDUE     empty, because each host has one report
 """
 
 from collections.abc import Callable
@@ -42,7 +51,8 @@ class Sponsor:
         if len(view.ephemeral) >= MAX_HOSTS:
             return f"the cluster has {MAX_HOSTS} ephemeral hosts, which is the limit"
         # If another host has this peer ID or key, its addresses would be reclaimed when this lease ends.
-        if key in view.sets.known or name in view.keys or self.owns_addresses(name):
+        was_key_admitted, is_id_of_member = key in view.sets.known, name in view.keys
+        if was_key_admitted or is_id_of_member or self.owns_addresses(name):
             return "the peer ID or the key of this ephemeral host belongs to another host"
         return ""
 
@@ -64,9 +74,10 @@ class Sponsor:
 
     def describe(self, lease: Lease, description: Statement) -> None:
         """Publish the description that an ephemeral host has sent, if it is genuine and new."""
-        is_new = description.order > order_of(lease.description) and description.size <= MAX_DESCRIPTION
+        is_newer = description.order > order_of(lease.description)
+        is_acceptable = is_newer and description.size <= MAX_DESCRIPTION and not description.slot
         described = replace(lease, description=description)
-        if is_new and not description.slot and description_of(described) is not None:
+        if is_acceptable and description_of(described) is not None:  # None unless that host has signed it
             self.publish(described)
 
     def end(self, name: PeerName) -> None:
@@ -84,11 +95,12 @@ class Sponsor:
     def adopt(self) -> None:
         """Publish the leases of former members as this host's own, and then the ``Adoption`` that says so."""
         view = self._store.view
-        for former, adoption in sorted(awaiting_adoption(self._store.statements, view.present).items()):
+        needed = awaiting_adoption(self._store.statements, view.present)  # ``present``: current members' keys
+        for former_key, adoption in sorted(needed.items()):
             for host in view.ephemeral.values():
-                if former in host.sponsors:
+                if former_key in host.sponsors:
                     self.publish(host.lease)
-            self._publish_if_changed(ADOPTION, former, write(adoption))
+            self._publish_if_changed(ADOPTION, former_key, write(adoption))
 
     def report(self, overdue: Overdue) -> None:
         """Publish the ephemeral hosts whose last renewal by this host has run out."""

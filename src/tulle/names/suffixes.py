@@ -14,6 +14,7 @@ from collections.abc import Iterable, Set
 from tulle.names.hostname import UNHEALTHY, is_hostname, is_inside, parents, wire_form
 from tulle.names.visible import View
 
+_ROOT = b"\0"  # the empty label that ends each name in wire form
 _UNHEALTHY = wire_form(UNHEALTHY)
 _ALWAYS = "tulle", "dns.podman", "in-addr.arpa", "ip6.arpa"
 """The shared network's name, Podman's domain, and reverse lookups."""
@@ -40,7 +41,10 @@ def of_cluster(domain: str, zones: Iterable[str]) -> set[bytes]:
 
 
 def of_view(view: View) -> set[bytes]:
-    """The suffixes that one container needs: its networks, and its ``--link`` aliases that have dots."""
+    """The suffixes that one container needs: its networks, and its ``--link`` aliases that have dots.
+
+    A zone is an isolated network. It has a DNS ``label``, and a ``name`` if that differs from the label.
+    """
     networks = [name for zone in view.zones for name in (zone.label, zone.name)]
     return of_domains([*networks, *(alias for alias, _ in view.links if "." in alias)])
 
@@ -54,13 +58,16 @@ def of_name(registered: bytes, domain: bytes, known: Set[bytes]) -> set[bytes]:
     """
     if registered == domain or not is_inside(registered, domain):
         return set()
-    name, forms = registered[: -len(domain)] + b"\0", set()
+    name = registered[: -len(domain)] + _ROOT  # a.b.c
+    forms: set[bytes] = set()
     if name.startswith(_UNHEALTHY):
         forms = of_name(registered.removeprefix(_UNHEALTHY), domain, known)
     for _ in range(2):  # without the domain, and then without the network too
-        if not (endings := parents(name, b"\0")):  # a single label needs no suffix
+        endings = parents(name, _ROOT)  # b.c and c
+        if not endings:  # a single label needs no suffix
             break
-        if endings[-1] not in known:  # the last label
+        last_label = endings[-1]
+        if last_label not in known:
             forms.add(name)
-        name = name[: -len(endings[-1])] + b"\0"
+        name = name[: -len(last_label)] + _ROOT  # a.b
     return forms

@@ -84,6 +84,7 @@ def create_parts(
         known_peers=restored_known_peers(records),
         address_book=restored_address_book(records),
     )
+    # The handshake: with host keys in an encrypted cluster, and otherwise Weave Net's.
     sessions = (
         keyless_session if members is None else host_key_sessions(members.gatekeeper, config.allows_weave_net)
     )
@@ -91,6 +92,8 @@ def create_parts(
     sleeve = SleeveTransport(name, config.mtu, port)
     wireguard, wireguard_keys = _wireguard(config, members, rng, sleeve.schedule)
     ip_range = None if config.ipam is None else config.ipam.allocation_range
+    # NAT traversal has three layers, and each needs the previous layer: direct paths by the sleeve, direct
+    # paths by WireGuard, and kernel relays.
     direct_paths = relays = None
     if mesh_config.discovery and sleeve.name in mesh_config.transports:
         wireguard_paths = WireguardDirectPaths(wireguard, rng) if wireguard and wireguard_keys else None
@@ -100,16 +103,17 @@ def create_parts(
     ipam = config.ipam
     if ipam is not None and members is not None and members.is_ephemeral:  # it has no vote in the bootstrap
         ipam = replace(ipam, bootstrap=Observer(), is_ephemeral=True)
+    mesh_ports = range(port, port + 3)  # the mesh port and the two ports above it
     return Parts(
         mesh=mesh,
         ipam=None if ipam is None else new_allocator(ipam, rng, records),
         names=None if config.dns_domain is None else Nameserver(name, config.dns_domain, records),
         vxlan=VxlanTransport(
-            self_id=None,
+            self_id=None,  # the ``Node`` sets the short id later
             mtu=config.mtu,
             port=port + 1,
-            watch_uid=rng.getrandbits(64),
-            schedule=sleeve.schedule,
+            watch_uid=rng.getrandbits(64),  # tells this run's echoes from those of an earlier daemon
+            schedule=sleeve.schedule,  # all transports share it, so that their probes have common rounds
         ),
         sleeve=sleeve,
         direct_paths=direct_paths,
@@ -117,11 +121,12 @@ def create_parts(
         networks=None
         if ip_range is None
         else NetworkChannel(name, restored_networks(records), ip_range, restored_needs(records)),
+        # Other hosts learn from a suffix of the version that this host has no eBPF.
         versions=PeerVersions(name, uid, config.version + (WITHOUT_EBPF if config.no_ebpf else "")),
         members=members,
         settings=SettingsChannel(records),
         containers=ContainersChannel(HostRecord(host=name, name=config.mesh.nickname, uid=uid), records),
-        ports=ClosedPorts(name, uid, [*range(port, port + 3), *config.closed_ports]),
+        ports=ClosedPorts(name, uid, [*mesh_ports, *config.closed_ports]),
         addresses=AnnouncedAddresses(name, uid, port) if mesh_config.discovery else None,
         starting_pods=StartingPods(name) if config.kubernetes else None,
         wireguard=wireguard,

@@ -131,7 +131,7 @@ def _is_decrypted(source: Machine, target: Machine) -> bool:
     if source_id is None or target_id is None:
         return False
     if sender is None or not uses_sleeve(source, target) or sender.relays_plaintext(target_id):
-        return True
+        return True  # the sleeve does not encrypt this frame end to end
     secret = sender.secret_for(target_id)
     return secret is not None and receiver is not None and secret in receiver.accepted_secrets(source_id)
 
@@ -145,7 +145,8 @@ def _sleeve_of(machine: Machine | None) -> SimulatedSleeve | None:
 def _next_stop(here: Machine, hop: Hop, hosts: Hosts) -> tuple[Machine | None, HopId | None]:
     """The host that a frame reaches by this hop now, and the id by which that host knows ``here``.
 
-    Both are None if the frame is lost.
+    That id is the source address for VXLAN, and the short id for the sleeve. Both results are None if the
+    frame is lost.
     """
     if hop.transport is TransportKind.VXLAN:
         receiver, source = _tunnel_end(here, hop.remote_ip, hosts)
@@ -155,7 +156,7 @@ def _next_stop(here: Machine, hop: Hop, hosts: Hosts) -> tuple[Machine | None, H
     sleeve = _sleeve_of(here)
     if sleeve is None or (destination := sleeve.destination_of(hop.peer)) is None:
         return None, None
-    address, path_index = destination
+    address, path_index = destination  # the receiver's address, and its number for the path from ``here``
     far_sleeve = _sleeve_of(hosts.get(address))
     sender = None if far_sleeve is None else far_sleeve.sender(path_index)
     return (None, None) if sender is None else (hosts[address], sender)
@@ -177,9 +178,11 @@ def _wireguard_stops(here: Machine, address: str, hosts: Hosts) -> list[Machine]
     # A leg is the packet's trip to the next host. ``arrival``: that host's address, and the source it sees.
     while leg is not None:
         arrival = device.trace(leg)
-        if arrival is None or arrival[0] not in hosts:
+        if arrival is None:
             break
         ip, source = arrival
+        if ip not in hosts:
+            break
         stops.append(hosts[ip])
         device = hosts[ip].kernel.wireguard
         # ``slots``: the numbers by which a relay knows the two ends; None without a relay.

@@ -8,6 +8,10 @@ schedules ``_deliver`` at the other end, which queues the data in that end's ``i
 interrupted. When paths change, ``retransmit`` flushes the inboxes, and ``watch`` imitates TCP keep-alive: an
 end that stays unreachable warns its host, and then times out. A *severed* connection was forgotten by a NAT
 router, and never works again. ``end.peer`` is the other end of the same connection.
+
+A ``Host`` owns streams. Its machine's *kernel* receives frames, and stays when the host is removed. An
+address behind NAT has the suffix ``@SITE``, because sites may use the same private subnet. Hosts never see
+that suffix: ``internet.locate`` adds it to the addresses that they dial, and ``without_site`` removes it.
 """
 
 from collections import Counter
@@ -134,7 +138,8 @@ class Network:
             if self._rng is None:
                 self._flush(end)
             elif self._path_works(end):
-                pause = min(self.clock.mono - end.cut_at, MAX_RETRANSMISSION_DELAY)
+                waited = self.clock.mono - end.cut_at  # TCP's backoff grows with the interruption
+                pause = min(waited, MAX_RETRANSMISSION_DELAY)
                 self.clock.call_after(pause * self._rng.random(), self._flush, end)
 
     def watch(self) -> None:
@@ -177,7 +182,8 @@ class Network:
         is_stale = peer is not None and not peer.open
         will_be_told = end.ended  # a FIN or a reset is in flight already
         if self._rng and is_stale and not will_be_told and end.unreachable_since is None:
-            end.ended = True  # the empty data below is our keep-alive packet, which arrives at ``peer``
+            end.ended = True
+            # The empty data is our keep-alive packet, which arrives at ``peer``.
             self.clock.call_after(KEEP_ALIVE * self._rng.random(), self._answer_with_reset, peer, b"")
 
     # -- streams
@@ -215,6 +221,7 @@ class Network:
     def room(self, connection: int) -> bool:
         """Whether this stream accepts more data now."""
         end = self._ends.get(connection)
+        # ``unread`` counts the bytes in flight to an end.
         return end is not None and end.open and end.peer is not None and end.peer.unread < WINDOW
 
     def send(self, connection: int, data: bytes) -> None:
@@ -237,7 +244,7 @@ class Network:
         if end is not None and end.open:
             end.open = False
             if end.peer is not None:
-                end.peer.ended = True
+                end.peer.ended = True  # a FIN is in flight to it
             self._transmit(end, None)
 
     def forget(self, connection: int) -> None:
@@ -292,11 +299,11 @@ class Network:
             return
         caller_end, callee_end = self._new_end(host, ip), self._new_end(callee, destination)
         caller_end.peer, callee_end.peer = callee_end, caller_end
-        caller_end.arrival = self.clock.mono + back  # no data may arrive before the SYN-ACK
+        caller_end.arrival = self.clock.mono + back  # the SYN-ACK; ``_transmit`` delivers nothing earlier
         source_port = 32768 + (caller_end.connection % 28000)  # in Linux's range of ephemeral ports
         self.clock.call_after(back, self._report_dialled, caller_end, target, (without_site(ip), source_port))
-        seen = self.internet.appears_as(ip, destination)
-        is_accepted = callee.accept(callee_end.connection, (seen, source_port))
+        source_after_nat = self.internet.appears_as(ip, destination)
+        is_accepted = callee.accept(callee_end.connection, (source_after_nat, source_port))
         if not is_accepted:
             self.close(callee_end.connection)
 
@@ -307,6 +314,7 @@ class Network:
         return end
 
     def _drop(self, end: End) -> None:
+        """Close and remove this end, without notifying its host or the other end."""
         end.open = False
         end.inbox.clear()
         self._ends.pop(end.connection, None)
@@ -323,6 +331,7 @@ class Network:
             host.dial_failed(target, reason, failure)
 
     def _transmit(self, end: End, data: bytes | None) -> None:
+        """Schedule the arrival of data (None: a FIN) at the other end."""
         peer = end.peer
         assert peer is not None
         due = self.clock.mono + self.paths.delay(end.ip, peer.ip)
@@ -347,7 +356,7 @@ class Network:
             self._deliver_now(end, data)
 
     def _passes_towards(self, end: End) -> bool:
-        """Whether data from the other end arrives at this end."""
+        """Whether the path works from the other end to this end; the reverse direction may be broken."""
         assert end.peer is not None
         return not end.severed and self.paths.segments_pass(end.peer.ip, end.ip)
 

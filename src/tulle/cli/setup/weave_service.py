@@ -4,6 +4,9 @@ The service starts again at boot, as Weave Net's router does. The launch's peers
 settings of the service. As with Weave Net, each launch replaces the previous launch, so the variable
 ``LAUNCHED`` lists the settings that the last launch has made. Settings from ``tulle join`` and ``tulle set``
 stay, unless a flag replaces them.
+
+The settings file holds environment *variables*, such as ``TULLE_DNS_DOMAIN``. All other mappings here are by
+*field*, the option's name in ``LaunchOptions``, such as ``dns_domain``.
 """
 
 import os
@@ -52,33 +55,35 @@ def launch_service(session: Session, flags: Mapping[str, Any], options: LaunchOp
     ``flags``: what the script has given. ``options``: the same after parsing. ``at_boot``: enable the
     service. Raises UserError.
     """
-    before, is_running = service_settings.variables(), service.runs_daemon(session)
-    stored = _options(before)
+    old_variables, is_running = service_settings.variables(), service.runs_daemon(session)
+    stored, previous_launch = _options(old_variables), launched_fields(old_variables)
     wanted = {field: _as_setting(field, flags[field], options) for field in flags.keys() & _FIELDS}
-    if "http_addr" in flags or "proxy_listen" in flags:  # Weave Net needs no option to open these
+    # tulle wants --insecure-listeners before it opens these to other machines, but Weave Net does not.
+    if "http_addr" in flags or "proxy_listen" in flags:
         wanted["insecure_listeners"] = "1"
-    sets_password = "password" in wanted or "password" in launched_fields(before)
-    if is_running and sets_password and wanted.get("password") != stored.get("password"):
+    sets_or_removes_password = "password" in wanted or "password" in previous_launch
+    if is_running and sets_or_removes_password and wanted.get("password") != stored.get("password"):
         # A launch cannot change the password of a running host, so it is only checked, and not stored.
+        # ``require_same_cluster`` compares it with the password file in the state directory, if that exists.
         new_password = wanted.pop("password", None)
         if new_password is not None:
-            require_same_cluster(session, {}, password=options.password)
+            require_same_cluster(session, shared={}, password=options.password)
         _require_password_file(session, stored)
-    changes = _changes(stored, launched_fields(before), wanted)
+    changes = _changes(stored, previous_launch, wanted)
     if not is_running:
         changes = {**_first_settings(session, stored), **changes}
-    variables = changed_variables(before, changes)
+    variables = changed_variables(old_variables, changes)
     # A flag that only repeats a setting of `tulle join` or `tulle set` does not make it the launch's.
-    launched = wanted.keys() & {*changes, *launched_fields(before)}
+    launched = wanted.keys() & {*changes, *previous_launch}
     variables[LAUNCHED] = ",".join(sorted(launched)) or None
     if is_running and not changes:
         if at_boot:
             systemctl.set_enabled(True)
-        connect_forgotten(session.client, options.peers)
+        connect_forgotten(session.client, options.peers)  # undoes `weave forget` for this launch's peers
         inform("weave is running already")
         return False
     with despite_hangup(), interruptible():
-        _start(session, before, variables, at_boot=at_boot or (is_running and systemctl.is_enabled()))
+        _start(session, old_variables, variables, at_boot=at_boot or (is_running and systemctl.is_enabled()))
     connect_forgotten(session.client, options.peers)
     for warning in session.client.get_json("report")["Warnings"]:
         note(f"warning: {warning}")
@@ -134,7 +139,8 @@ def _changes(
 def _first_settings(session: Session, stored: Mapping[str, Value]) -> dict[str, Value]:
     """Weave Net's defaults for the options that are not stored yet.
 
-    Empty if the service has already run on this host with its configured bridge: it then keeps its names.
+    Empty if the service has already run on this host with its configured bridge. It then keeps its names for
+    the bridge, the containers' interface, the shared network and the DNS domain.
     """
     if saved_bridge(stored_records(session)) == stored.get("bridge", LaunchOptions().bridge):
         return {}
@@ -145,7 +151,10 @@ def _first_settings(session: Session, stored: Mapping[str, Value]) -> dict[str, 
 def _start(
     session: Session, before: Mapping[str, str], variables: Mapping[str, str | None], at_boot: bool
 ) -> None:
-    """Start the service with these changed variables. After an error, restore its settings and its state."""
+    """Write the changed ``variables``, and start the service.
+
+    After an error, restore the variables ``before``, and the service's state.
+    """
     was_enabled, was_active = systemctl.is_enabled(), systemctl.is_active()
     try:
         service_settings.change_settings(variables)

@@ -16,6 +16,8 @@ disk. Anything read before taking the lock is stale. An address is released when
 A container's ``reference`` locates its network namespace, and is empty while it does not run.
 An endpoint ``lacks_interface`` if its veth has disappeared, and ``lacks_network`` while this daemon does not
 know the definition of its network.
+
+Unless it is qualified, a *record* here is an ``Attachment``, not a container record or a DNS record.
 """
 
 import logging
@@ -55,7 +57,7 @@ RUN_STATE_TIMEOUT = 2.0
 
 
 async def _no_default_route(endpoint: Endpoint) -> None:
-    """The default for ``add_default_route``: this host is not a gateway."""
+    """The default for ``add_default_route``: does nothing."""
 
 
 class AttachmentReconciler:
@@ -78,8 +80,9 @@ class AttachmentReconciler:
         inventory: Inventory | None = None,
         around_attach: Callable[[AttachRequest], AbstractContextManager[object]] = nullcontext,
     ) -> None:
-        """``add_default_route`` is called for each endpoint that was connected. ``around_attach`` returns the
-        context in which features wrap an attach request."""
+        """``add_default_route`` is called for each endpoint that was connected, to set up this host as its
+        default gateway if it needs that. ``around_attach`` returns the context in which features wrap an
+        attach request."""
         self.gwbridge = GwbridgeAddresses()  # the containers' addresses on docker_gwbridge
         self._around_attach = around_attach
         self._add_default_route = add_default_route
@@ -89,7 +92,7 @@ class AttachmentReconciler:
         self.names = names  # DNS
         self.files = files  # the hosts file and resolv.conf of named network namespaces
         self.veths = veths
-        self.attachments = attachments or Attachments()  # the *records*: one per container and network
+        self.attachments = attachments or Attachments()  # the records: one per container and network
         self.inventory = inventory or Inventory(veths.endpoints)
         self.published = published or PortMappings(veths, OwnTables())  # the host ports of each veth
         self.unreconciled: set[str] = set()  # containers that could not be reconciled yet
@@ -129,7 +132,7 @@ class AttachmentReconciler:
         await self._remove_unwanted(container_id, wanted)
         for key, record in wanted.items():  # last, because ports forward to the first remaining address
             if key in connected and (endpoint := self.endpoints.at(connected[key].veth)):
-                await self.published.present(endpoint, record.published)
+                await self.published.present(endpoint, record.published)  # forwards exactly these ports
         self.unreconciled.discard(container_id)
 
     async def _remove_unwanted(self, container_id: str, wanted: dict[str, Attachment]) -> None:
@@ -140,7 +143,7 @@ class AttachmentReconciler:
             key = network_key(endpoint.network)
             kept = wanted[key].addresses if key in wanted else ()
             if not kept:
-                await self.published.absent(endpoint.veth)
+                await self.published.absent(endpoint.veth)  # stops forwarding its ports
             if endpoint.lacks_interface:  # it stays listed until a new veth replaces it, or none is wanted
                 is_replaced = self.find(container_id, endpoint.network) is not None
                 if is_replaced or not kept:
@@ -151,6 +154,7 @@ class AttachmentReconciler:
                 await self.veths.remove_addresses(endpoint, surplus)
 
     async def _connect(self, record: Attachment, known: Endpoint | None) -> Endpoint:
+        """Create the endpoint for a record, or configure the existing endpoint ``known`` again."""
         network = known.network if known is not None else self.networks.with_id(record.network)
         mac = record.mac or self.networks.mac(network, record.addresses[0].ip)
         wiring = record.wiring(network, mac)
@@ -187,7 +191,8 @@ class AttachmentReconciler:
         """Register a container's DNS names at these addresses. Raises UserError.
 
         With a ``hostname``, only that name is registered. Otherwise, the record's default names are
-        registered at each address that has no name yet.
+        registered at each address that has no name yet. An invalid default name does not raise an error
+        (``add_derived``).
         """
         ident, zone = record.container.id, self.networks.zone(network)
         ips = [address.ip for address in addresses]
@@ -225,7 +230,7 @@ class AttachmentReconciler:
             except (UserError, OSError) as error:
                 log.warning("%s is not as before, and this is tried again: %s", container_id, error)
                 self.unreconciled.add(container_id)
-            self.attachments.restore(container_id, records)
+            self.attachments.restore(container_id, records)  # replaces all its records
             self.names.keep_only(container_id, names)
             if not records:
                 self.files.remove(container_id)
@@ -245,9 +250,10 @@ class AttachmentReconciler:
                 kept = tuple(address for address in record.addresses if address not in leaving)
                 records[number] = structs.replace(record, addresses=kept)
         await self.reconcile(container_id, records)
-        self.attachments.restore(container_id, records)
+        self.attachments.restore(container_id, records)  # stores them, and drops any without addresses
         if network.isolated and self.attachments.get(container_id, network) is None:
-            # It has left the network. Also release the addresses in the reserve that it held for it.
+            # It has left the network. Also release the stand-ins: the addresses in the reserve that entitled
+            # it to its addresses there.
             held = self.addresses.held_by(container_id)
             leaving = [*leaving, *self.networks.addresses.held_for(network, held)]
         self.release_addresses(container_id, leaving)
@@ -309,7 +315,7 @@ class AttachmentReconciler:
     async def end(self, container_id: str) -> None:
         """Remove everything of a container that has exited."""
         await self.reconcile(container_id, ())
-        self.attachments.restore(container_id, ())
+        self.attachments.restore(container_id, ())  # deletes its records
         self.release_all(container_id)
 
     async def pause(self, container_id: str) -> None:
@@ -318,9 +324,8 @@ class AttachmentReconciler:
         await self.reconcile(container_id, ())
         for record in records:
             non_default = tuple((name, address) for name, address in names if name not in record.names)
-            aliases = (
-                non_default if names else record.aliases
-            )  # if it was paused before, it has no names left
+            # If it was paused before, it has no names left, and keeps the aliases from then.
+            aliases = non_default if names else record.aliases
             exited = Container(AttachmentId(container_id), reference="", namespace="")
             self.attachments.put(structs.replace(record, container=exited, aliases=aliases))
         self._forget(container_id)
@@ -337,7 +342,8 @@ class AttachmentReconciler:
             subject = " and ".join(what) if removed else container_id
             wrong = "was removed" if removed else "was not connected"
             if not self.veths.locks.taken(container_id):  # or else a request is changing it right now
-                found.append(Difference("link", subject, wrong, partial(self._restore, container_id)))
+                repair = partial(self._restore, container_id)
+                found.append(Difference("link", subject, wrong, repair))
         return found
 
     async def _restore(self, container_id: str) -> None:
@@ -358,6 +364,7 @@ class AttachmentReconciler:
 
     def release_addresses(self, container_id: str, interfaces: Iterable[IPv4Interface]) -> None:
         """Release addresses, except those that could not be removed from the container."""
+        # The interface ``index`` is 0 once the veth is gone.
         with_veth = (endpoint for endpoint in self.endpoints.of(container_id) if endpoint.index)
         in_use = {address for endpoint in with_veth for address in endpoint.addresses}
         for interface in interfaces:

@@ -8,8 +8,9 @@ exited since the last plan, or Compose may have just created a volume. So the ob
 2. ``look`` reads the disk, and returns the observations for one plan.
 3. ``planned`` forgets the events that this plan has seen.
 
-A container is *described* once the runtime has reported its labels and mounts. It is *found* if its run began
-before this daemon started.
+A container is *described* once the runtime has reported its labels and mounts. It is *preexisting* if it was
+created before this daemon started, and *found* if its run also began before that. It is *tolerated* if it ran
+under tulle 0.16 or earlier, which saw no data in it: it may go on running until a plan has given it a claim.
 """
 
 import asyncio
@@ -44,11 +45,8 @@ class Observer:
         """By project and ID: the containers that have run or were removed since the last plan."""
         self._undescribed: set[str] = set()  # new containers whose labels or mounts are not read yet
         self._found_veths: set[str] = set()  # of the endpoints that existed before this daemon
-        self._earlier = {container.id for container in core.inventory}
-        """The containers that existed before this daemon."""
+        self._earlier = {container.id for container in core.inventory}  # the preexisting containers
         self._tolerated = {each.id for each in core.inventory if _had_no_data(each)}
-        """The containers that may go on because 0.16 saw no data in them, until a plan has given them a
-        claim."""
 
     def start(self) -> None:
         self._found_veths = {endpoint.veth for endpoint in self._core.containers.endpoints}
@@ -87,6 +85,7 @@ class Observer:
         self._volumes.pop(project, None)
 
     def _remove(self, project: str, container_id: str) -> set[str]:
+        """Record that a container is gone from a project. Returns the project if it needs a new plan."""
         if (old := self.projects.get(project, {}).pop(container_id, None)) is None:
             return set()
         if not self.projects[project]:
@@ -98,6 +97,7 @@ class Observer:
         return {project}
 
     def _put(self, project: str, container: ContainerInfo) -> set[str]:
+        """Record a new or changed container. Returns its project if that needs a new plan."""
         old = self.projects.get(project, {}).get(container.id)
         new = self._observed(project, container, old)
         self.projects.setdefault(project, {})[container.id] = new
@@ -105,8 +105,10 @@ class Observer:
             return set()
         is_first_run = new.has_run and not new.is_found and not (old is not None and old.has_run)
         if new != old and (new.runs or is_first_run):
+            # The next plan must see this run, even if the container has exited by then.
             self._unplanned.setdefault(project, {})[container.id] = structs.replace(new, runs=True)
         if old is None and container.id not in self._earlier:
+            # The mounts of a new container were just examined, so they replace what the last look found.
             self._has_files.get(project, {}).update((each.source, each.has_files) for each in new.mounts)
         if old is None or old.mounts != new.mounts:
             self._add_volumes(project, container, new)
@@ -122,15 +124,7 @@ class Observer:
         """A container with its run state. ``old`` is the previous result, from which a stopped container
         keeps how it last ran."""
         described, endpoints = local_container(container), self._endpoints_of(container)
-        owner = self._inventory.network_owner(container) or container
-        has_stopped = old is not None and old.has_run and not container.runs
-        if endpoints or has_stopped:
-            uses_tulle = bool(endpoints) or (old is not None and old.uses_tulle)
-        elif owner.interfaces and not self._inventory.endpoints_of(owner):
-            # A bridge may have the name of a tulle network. A container that exits loses its endpoints first.
-            uses_tulle = old is not None and old.has_run and old.uses_tulle
-        else:
-            uses_tulle = self._core.projects.uses_tulle(owner)
+        uses_tulle = bool(endpoints) or self._uses_tulle_without_endpoints(container, old)
         if endpoints:
             is_found = any(endpoint.veth in self._found_veths for endpoint in endpoints)
         else:
@@ -142,12 +136,23 @@ class Observer:
         return structs.replace(
             described,
             has_run=has_run,
-            runs=bool(endpoints) or (container.runs and not uses_tulle),
+            runs=bool(endpoints) or (container.runs and not uses_tulle),  # on tulle, the endpoints decide
             uses_tulle=uses_tulle,
             is_found=is_found,
             is_tolerated=container.id in self._tolerated,
             has_older_data=has_older_data,
         )
+
+    def _uses_tulle_without_endpoints(self, container: ContainerInfo, old: LocalContainer | None) -> bool:
+        """Whether a container that has no endpoint now belongs on a tulle network."""
+        owner = self._inventory.network_owner(container) or container  # differs only for a sidecar
+        if old is not None and old.has_run and not container.runs:  # it has stopped
+            return old.uses_tulle
+        if owner.interfaces and not self._inventory.endpoints_of(owner):
+            # It has interfaces, but none from tulle. Either it is on a bridge, which may have the name of a
+            # tulle network, or it is exiting, and has lost its endpoints first. Only its past tells which.
+            return old is not None and old.has_run and old.uses_tulle
+        return self._core.projects.uses_tulle(owner)
 
     def _endpoints_of(self, container: ContainerInfo) -> list[Endpoint]:
         """A sidecar has the endpoints of the container whose network it uses, until it stops."""
@@ -159,7 +164,8 @@ class Observer:
         """Whether a named volume of a new container had files before the container was created.
 
         The engine fills a new volume with the image's files. So files in a volume that Compose has created
-        prove nothing, unless this host already has a notice about them.
+        prove nothing, unless this host already has a notice about them: an UNCLAIMED claim, which reports
+        files that no host has claimed.
         """
         notices = [
             each
@@ -181,23 +187,30 @@ class Observer:
         for mount in local.mounts:
             if mount.volume.storage is Storage.NAMED:
                 volumes = self._volumes.setdefault(project, {})
-                # A reader does not replace a known mount, and adds only a volume that Compose has created.
-                known = volumes.get(mount.volume.key, mount) if mount.access is Access.READS else mount
-                if known.access is not Access.READS or mount.volume.key in created:
-                    volumes[mount.volume.key] = structs.replace(known, is_new=mount.volume.key in created)
+                key = mount.volume.key
+                # A read-only mount does not replace the mount that is known for the volume. And a volume that
+                # is only read is added only if Compose has created it.
+                kept = volumes.get(key, mount) if mount.access is Access.READS else mount
+                if kept.access is not Access.READS or key in created:
+                    volumes[key] = structs.replace(kept, is_new=key in created)
 
     # -- observations ----------------------------------------------------------------------------------------
 
     def current(self, container: ContainerInfo) -> LocalContainer:
-        """A container as a refusal or a cut-off needs it, without reading the disk: its mounts have the
-        content that the last ``look`` found. The container may be so new that the inventory lacks it."""
+        """A container's present state, to decide whether to refuse it or to cut it off as a second copy.
+
+        This does not read the disk: ``has_files`` is what the last ``look`` found. The mounts include the
+        anonymous volumes that it shares with other services (``with_borrowed``). The container may be so new
+        that the inventory lacks it.
+        """
         project = project_of(container)
         known = self.projects.get(project, {}).get(container.id)
         if known is None or container is not self._inventory.get(container.id):
             known = local_container(container)
-        has_files = self._has_files.get(project, {}) if container.id in self.projects.get(project, {}) else {}
+        is_recorded = container.id in self.projects.get(project, {})
+        last_look = self._has_files.get(project, {}) if is_recorded else {}
         mounts = (
-            structs.replace(each, has_files=has_files.get(each.source, each.has_files))
+            structs.replace(each, has_files=last_look.get(each.source, each.has_files))
             for each in known.mounts
         )
         siblings = self.projects.get(project, {}).values()
@@ -219,14 +232,21 @@ class Observer:
         containers = list((self.projects.get(project, {}) | self._unplanned.get(project, {})).values())
         volumes = list(self._volumes.get(project, {}).values())
         own = [location for claim in claims if claim.host == me for location in claim.locations]
-        paths = {mount.source for mount in (*volumes, *(m for each in containers for m in each.mounts))}
+        mounts = [*volumes, *(mount for each in containers for mount in each.mounts)]
+        paths = {mount.source for mount in mounts}
         paths |= {location.path for location in own} | {each.directory for each in containers}
-        about = [claim.about or claim for claim in claims if claim.kind is not ClaimKind.PROJECT]
-        foreign = {location.path for claim in about for location in claim.locations if location.fingerprint}
+        paths -= {""}  # mounts and containers without a directory
+        # A LOST or ENDED claim stands for another host's claim, which is in its ``about``.
+        originals = [claim.about or claim for claim in claims if claim.kind is not ClaimKind.PROJECT]
+        claimed_paths = {
+            location.path for claim in originals for location in claim.locations if location.fingerprint
+        }
         directories, deleted = dict[str, Directory](), set[Location]()
-        if paths - {""} or foreign:
-            directories, deleted = await asyncio.to_thread(_read, paths - {""}, foreign, own)
-        hosts = {host for claim in about for host in (claim.host, claim.previous_host) if host and host != me}
+        if paths or claimed_paths:
+            directories, deleted = await asyncio.to_thread(_read, paths, claimed_paths, own)
+        hosts = {
+            host for claim in originals for host in (claim.host, claim.previous_host) if host and host != me
+        }
         return Observations(
             host=me,
             project=project,
@@ -239,13 +259,14 @@ class Observer:
             volumes=volumes,
             directories=directories,
             deleted=deleted,
-            same_containers={
+            same_containers={  # their records have one of our container IDs: a clone, or our previous peer ID
                 host for host in hosts if any(channel.get(host, each.id) for each in containers)
             },
             cut_off_elsewhere=self._cut_off_elsewhere(project) if own or containers else frozenset(),
         )
 
     def _cut_off_elsewhere(self, project: str) -> set[tuple[PeerName, str]]:
+        """The host and the service of each second copy on another host."""
         records = self._node.containers.of_project(project)
         return {
             (each.host, each.service)
@@ -273,7 +294,8 @@ class Observer:
             key = mount.volume.key
             if volumes.get(key) is mount:  # no newer event has replaced it since the look
                 volumes[key] = structs.replace(mount, is_new=False)
-                if mount.source not in seen.directories and key not in mounted:
+                is_missing = mount.source not in seen.directories
+                if is_missing and key not in mounted:
                     del volumes[key]
         self._has_files.pop(project, None)
         # The project was removed from the three tables above. Put back only what is not empty.
@@ -291,18 +313,19 @@ class Observer:
 def _had_no_data(container: ContainerInfo) -> bool:
     """Whether a stored container has run under 0.16 or earlier, and wrote at most to logs and caches."""
     has_run = container.has_run or container.data is None  # 0.15 did not store that
+    is_stored_by_old_version = container.other_mounts is None
     is_scratch_only = all(is_scratch(mount.target) for mount in container.data or ())
-    return container.may_have_data and container.other_mounts is None and has_run and is_scratch_only
+    return container.may_have_data and is_stored_by_old_version and has_run and is_scratch_only
 
 
 def _read(
-    paths: set[str], foreign: set[str], own: Sequence[Location]
+    paths: set[str], claimed_paths: set[str], own: Sequence[Location]
 ) -> tuple[dict[str, Directory], set[Location]]:
     """The directories that exist, and the deleted locations among ``own``. Blocking.
 
-    ``paths`` are searched for files. ``foreign`` are the paths in any host's claims, of which only the
+    ``paths`` are searched for files. ``claimed_paths`` come from any host's claims, and only their
     fingerprints are needed.
     """
-    locations = filter(None, map(locate, paths | foreign))
+    locations = filter(None, map(locate, paths | claimed_paths))
     found = {each.path: Directory(each, each.path in paths and has_files(each.path)) for each in locations}
     return found, {location for location in own if location.path not in found and is_deleted(location)}

@@ -1,4 +1,10 @@
-"""Collects which published ports each project's containers on this host request and serve."""
+"""Collects which published ports each project's containers on this host request and serve.
+
+A container *requests* the ports in its labels, even while it is stopped, and *serves* them while it is a
+running backend. If several services request one port, they form a *queue* (``resources.port_queue``).
+"""
+
+from collections.abc import Iterable
 
 from tulle.core.containers.inventory import ContainerInfo
 from tulle.node.node import Node
@@ -32,8 +38,9 @@ class PortObserver:
         return changed
 
     def rivals_of(self, claim: Claim) -> list[str]:
-        """The projects on this host that are affected by a change of a claim."""
-        if (about := claim.about or claim).kind is not ClaimKind.PORT or not (port := port_in(about.subject)):
+        """The projects that request or claim a port here that overlaps the port of this changed claim."""
+        original = claim.about or claim  # a LOST or ENDED claim stands for the claim in its ``about``
+        if original.kind is not ClaimKind.PORT or not (port := port_in(original.subject)):
             return []
         return [project for project, ports in self._followed.items() if any(map(port.overlaps, ports))]
 
@@ -48,15 +55,20 @@ class PortObserver:
         self._followed.pop(project, None)
         if not (claimed or requested):
             return PortUse()
-        self._followed[project], owners = claimed | requested, self._channel.port_owners
-        records = filter(None, (self._channel.get(self._me, container_id) for container_id in containers))
+        self._followed[project] = claimed | requested
+        owners = self._channel.port_owners
+        served = self._served_ports(containers)
+        unowned = [port for port in served if owners.owner(port) is None]
+        lost = [port for port in claimed if (owner := owners.owner(port)) and owner.project != project]
+        queues = {port: self._queue(port) for port in (*unowned, *lost)}
+        return PortUse(owners=owners, requested=sorted(requested), served=served, queues=queues)
+
+    def _served_ports(self, container_ids: Iterable[str]) -> list[Port]:
+        """The ports in the records of these containers, without stopped containers and second copies."""
+        records = filter(None, (self._channel.get(self._me, container_id) for container_id in container_ids))
         serving = (each for each in records if each.runs and not each.is_second_copy)
         backends = (backend for each in serving for endpoint in each.endpoints for backend in endpoint.ports)
-        served = sorted({port for backend in backends if (port := port_in(backend.port))})
-        contested = [port for port in served if owners.owner(port) is None]
-        contested += [port for port in claimed if (owner := owners.owner(port)) and owner.project != project]
-        queues = {port: self._queue(port) for port in contested}
-        return PortUse(owners=owners, requested=sorted(requested), served=served, queues=queues)
+        return sorted({port for backend in backends if (port := port_in(backend.port))})  # None: invalid
 
     def _queue(self, port: Port) -> list[InQueue] | None:
         """None without DNS, and while a new daemon still learns the other hosts' containers."""

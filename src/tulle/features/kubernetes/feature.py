@@ -96,8 +96,9 @@ class Kubernetes(Feature):
             gateway = core.kernel.firewall.config.gateway
             assert gateway is not None
             sandboxes, reserved = partial(sandboxes_of, core), reserved_subnets(gateway)
+            node_name = options.nickname
             self._policies = Policies(
-                self._client, options.nickname, sandboxes, options.bridge, probe_kernel(), reserved
+                self._client, node_name, sandboxes, options.bridge, probe_kernel(), reserved
             )
             self._announcer = PodAnnouncer(core.runner, self._starting_pods, self._policies)
             self._watches += self._policies.watches
@@ -137,6 +138,7 @@ class Kubernetes(Feature):
         return await self._runtime.connect(request, partial(self._pods.connect, attach=proceed))
 
     def unavailable(self) -> str:
+        """Why this node cannot connect pods now; "" if it can."""
         return (
             self._pods.unavailable()
             or self._runtime.unavailable()
@@ -196,16 +198,19 @@ class Kubernetes(Feature):
 
     def _read_peers(self) -> None:
         """Tell the policies the current addresses of all nodes, and of the other nodes' starting pods."""
-        nodes, name = self._nodes, self._core.options.nickname
+        nodes, node_name = self._nodes, self._core.options.nickname
         if self._policies is not None and nodes.is_listed:
-            config_map, gossiped = nodes.registry.only or KeyValues(), self._starting_pods.of_others()
-            self._policies.set_peers(peer_addresses(name, config_map, nodes.internal_addresses(), gossiped))
+            # The registry is the ConfigMap that lists each node's peer ID and address. It may be missing.
+            config_map = nodes.registry.only or KeyValues()
+            gossiped = self._starting_pods.of_others()
+            addresses = peer_addresses(node_name, config_map, nodes.internal_addresses(), gossiped)
+            self._policies.set_peers(addresses)
 
     def problems(self) -> list[Problem]:
         parts = self._nodes, self._unreached, self._range, self._secret, self._migration, self._pods
         found = [problem for part in parts for problem in part.problems()]
         found += self._runtime.problems(self._migration.keeps_flannel)
-        if self._routing is None:
+        if self._routing is None:  # suggest --nodes-behind-nat, if NAT hides nodes
             found += behind_nat.suggestion(self._private_targets().values())
         else:
             found += self._routing.problems()
@@ -228,8 +233,10 @@ class Kubernetes(Feature):
         bypassed = behind_nat.bypassed_annotations(self._nodes.connected(), mesh.target_views(), mesh.links())
         # Do not report failed dialling of addresses that are not expected to work from here.
         report = behind_nat.without_targets(report, [*self._private_targets(), *bypassed])
-        blocked = map(problem_report, await asyncio.to_thread(self._api_server.problems))
-        return msgspec.structs.replace(report, denied_packets=denied, problems=[*report.problems, *blocked])
+        # These problems are found by a blocking call, so they cannot be part of ``problems``.
+        api_server_problems = map(problem_report, await asyncio.to_thread(self._api_server.problems))
+        problems = [*report.problems, *api_server_problems]
+        return msgspec.structs.replace(report, denied_packets=denied, problems=problems)
 
     def _private_targets(self) -> dict[str, str]:
         """The InternalIPs that NAT hides from this node, as ADDRESS:PORT, each with its node's name."""

@@ -53,7 +53,7 @@ class Probes:
         self._sources = sources
         self._dns = dns
         self._dns_server = dns_server
-        self.limit = asyncio.Semaphore(MAX_CONCURRENT)
+        self.limit = asyncio.Semaphore(MAX_CONCURRENT)  # ``external_probes`` shares it
         rpc.serve(requests.INTERFACE, self.interface, self.limit)
         rpc.serve(requests.SEND, self.send, self.limit)
         rpc.serve(requests.NAMES, self.names, self.limit)
@@ -64,10 +64,14 @@ class Probes:
         return await (await self._sources.at(query.address)).interface(query)
 
     async def send(self, request: SendRequest) -> Replies:
-        """Ping another container, and try its port. Raises UserError if the target is no container."""
+        """Ping another container, and try its port. Raises UserError if the target is not a container.
+
+        These probes use the IP version ``request.version``. ``request.ipv6`` adds a ping over IPv6.
+        """
         source, target = await self._sources.at(request.address), ipv4(request.other)
         await self._require_container(source, target)
-        mtu = (await source.interface(InterfaceQuery(address=request.address, other=request.other))).mtu
+        interface = await source.interface(InterfaceQuery(address=request.address, other=request.other))
+        mtu = interface.mtu  # the size of the largest ping
         if not request.ipv6:
             return await _ping_and_try_port(source, request, mtu)
         replies, over_ipv6 = await asyncio.gather(
@@ -86,13 +90,13 @@ class Probes:
         """Look up a name as the container would, and ask the DNS servers of this host whether they work."""
         names, server = self._node.names, self._dns_server
         if names is None or server is None or self._dns is None:
-            return DnsAnswer()
+            return DnsAnswer()  # DNS is turned off
         source = await self._sources.at(query.address)
         resolver = source.resolver(server) or str(self._dns.address)
-        complete = of_container(query.name, names.domain)
+        full_name = of_container(query.name, names.domain)
         silent, found = await asyncio.gather(
-            server.upstream.silent(UPSTREAM_SECONDS),
-            source.run(lambda: packets.look_up(resolver, complete, query.seconds)),
+            server.upstream.silent(UPSTREAM_SECONDS),  # all upstream servers if none answers; otherwise empty
+            source.run(lambda: packets.look_up(resolver, full_name, query.seconds)),
         )
         return DnsAnswer(server=resolver, answered=found is not None, addresses=found or [], silent=silent)
 
@@ -101,17 +105,19 @@ class Probes:
         address, other = ipv4(request.address), ipv4(request.other)
         source = await self._sources.at(request.address)
 
-        def watch() -> set[sightings.Sighting]:
+        def capture() -> set[sightings.Sighting]:
             return sightings.watch(address, other, request.seconds, request.version)
 
         def drops() -> list[str]:
+            """The firewall chains that may be dropping packets."""
             return find_drops(request.seconds)
 
         inside, on_host, container_drops, host_drops = await asyncio.gather(
-            source.run(watch), run_in_new_thread(watch), source.run(drops), run_in_new_thread(drops)
+            source.run(capture), run_in_new_thread(capture), source.run(drops), run_in_new_thread(drops)
         )
-        path = self._kernel.path.names
-        places = {path.vxlan: "tunnel", path.tap: "tunnel", source.host_side: "port"}  # by interface name
+        devices = self._kernel.path.names
+        # The capture points on the host, by interface name. "port" is the host-side veth, or the bridge.
+        places = {devices.vxlan: "tunnel", devices.tap: "tunnel", source.host_side: "port"}
         if source.is_host:  # then both captures ran on the host, and saw all its interfaces
             inside, container_drops = {packet for packet in inside if packet.interface in places}, []
         seen = {(packet.source, places[packet.interface]) for packet in on_host if packet.interface in places}
@@ -133,8 +139,8 @@ async def _ping_and_try_port(source: Source, request: SendRequest, mtu: int) -> 
     if request.port is None:
         await asyncio.wait([pinging], timeout=request.seconds / 4)
     is_enough = request.port is None and pinging.done() and pinging.result().answered
-    state: PortAnswer = "" if is_enough else await _try_port(source, request)
-    port_has_answered = state in ("open", "closed")
+    port_answer: PortAnswer = "" if is_enough else await _try_port(source, request)  # "": not tried
+    port_has_answered = port_answer in ("open", "closed")
     if port_has_answered:  # the other end is reachable, so do not wait long for the ping
         await asyncio.wait([pinging], timeout=PING_TIMEOUT)
     ping_timed_out = port_has_answered and not pinging.done()
@@ -147,7 +153,7 @@ async def _ping_and_try_port(source: Source, request: SendRequest, mtu: int) -> 
         lost=found.lost,
         size=found.size,
         full_size=mtu,
-        port=state,
+        port=port_answer,
         version=request.version,
     )
 
@@ -158,9 +164,11 @@ async def _ping(source: Source, request: SendRequest, mtu: int) -> packets.Pinge
 
 
 async def _try_port(source: Source, request: SendRequest) -> PortAnswer:
+    """Connect to the other end's port, or with ``via_service`` to the ClusterIP of Kubernetes' API server."""
     target, port = in_version(ipv4(request.other), request.version), request.port or packets.DISCARD
     if request.via_service and (service := api_service()):
-        target, port = ip_address(service[0]), service[1]
+        cluster_ip, port = service
+        target = ip_address(cluster_ip)
     udp = request.udp and request.port is not None
     return await source.run(lambda: packets.connect(target, port, udp, request.seconds / 2))
 

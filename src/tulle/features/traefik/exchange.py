@@ -74,8 +74,9 @@ class Exchange:
     def reconcile(self) -> None:
         """Start the requests that are due. Call it when hosts have connected, disconnected or restarted."""
         hosts = self._node.hosts
-        everybody = hosts.others() if self.own is not None and self.own.proxies else ()
-        for peer in {*everybody, *self.offers, *self._states}:
+        # With a Traefik here, all hosts are concerned. Otherwise only those with an offer or an exchange.
+        all_others = hosts.others() if self.own is not None and self.own.proxies else ()
+        for peer in {*all_others, *self.offers, *self._states}:
             if hosts.is_connected(peer):
                 self._start(peer, self._states.setdefault(peer, _PeerState()))
             else:
@@ -99,8 +100,10 @@ class Exchange:
         # After a reconnection, the host has a new ``_PeerState``, and requests for the old state must stop.
         if self.own is None or self._states.get(peer) is not state or not self._node.hosts.is_connected(peer):
             return False
-        may_have_traefik, has_earlier_offer = peer in self.offers, state.announced is not None
-        needs_our_offer = bool(self.own.proxies) or may_have_traefik or has_earlier_offer
+        we_have_traefik = bool(self.own.proxies)
+        peer_may_have_traefik = peer in self.offers  # its last offer was not empty
+        peer_was_told_before = state.announced is not None
+        needs_our_offer = we_have_traefik or peer_may_have_traefik or peer_was_told_before
         return state.is_stale or (needs_our_offer and state.announced != self._version_for(peer))
 
     def _start(self, peer: PeerName, state: _PeerState) -> None:
@@ -117,6 +120,7 @@ class Exchange:
             self._runner.spawn(self._finish(state, state.check))
 
     async def _finish(self, state: _PeerState, check: Check) -> None:
+        """Run ``_request``, and retry it with backoff until it has succeeded and no further run is due."""
         await check.finish()
         state.check, state.failures = None, 0
 
@@ -127,6 +131,7 @@ class Exchange:
         """
         while self.own is not None and self._is_due(peer, state):
             version, was_stale = self._version_for(peer), state.is_stale
+            # The host responds with only its backends on the networks of our Traefiks.
             networks = tuple({network for proxy in self.own.proxies for network in proxy})
             request = OfferRequest(self._node.hosts.me, networks, changed=version != state.announced)
             state.is_stale = False  # before the call, so that a change during it causes another request

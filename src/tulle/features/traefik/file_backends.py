@@ -24,7 +24,7 @@ from tulle.mesh.peer_addresses import parse_ip_address
 from tulle.networks.endpoints import Endpoint
 from tulle.networks.network import Network
 from tulle.resources.policy import Rule
-from tulle.resources.traefik import ENABLE, MAX_LABELS_LENGTH, PREFIX, is_enabled, parse_labels
+from tulle.resources.traefik import ENABLE, MAX_LABELS_LENGTH, PREFIX, Labelled, is_enabled, parse_labels
 from tulle.resources.unapplied import RECREATE, Unapplied
 from tulle.text import some_of
 
@@ -58,10 +58,11 @@ def desired_backend(container: ContainerInfo, endpoints: Sequence[Endpoint]) -> 
     if container.network_of and not container.ready:
         return None
     addresses = addresses_of(_selected(container, endpoints) or endpoints)
+    # The length is limited because the labels of all backends of this host must fit into one RPC response.
     if not addresses or sum(map(len, [*own, *own.values()])) > MAX_LABELS_LENGTH:
         return None
-    first = next(iter(addresses.values()))
-    return Backend(labelled_at(container, first, container.lowest_port), addresses)
+    first_address = next(iter(addresses.values()))
+    return Backend(_labelled(container, first_address), addresses)
 
 
 def why_unserved(
@@ -71,9 +72,11 @@ def why_unserved(
     rules_at: RulesAt,
     resolve: Resolve,
 ) -> Unapplied | None:
-    """Why these Traefiks do not serve a running container as its labels say.
+    """Why these Traefiks do not serve a running container as its labels say; None if all is well.
 
-    ``proxies`` has the addresses of each Traefik container. ``rules_at`` returns an endpoint's allow rules.
+    ``proxies`` has the addresses of each Traefik container; they are "" while it is stopped. ``rules_at``
+    returns an endpoint's allow rules. ``inherited_labels``, ``rejected_labels`` and ``ignored_labels`` return
+    warnings, not labels.
     """
     own, name = own_labels(container), container.shown
     if container.labels.one_off:
@@ -102,8 +105,16 @@ def why_unserved(
         remedy = f"add the label traefik.http.routers.NAME.rule or remove {ENABLE}, and {RECREATE}"
         return Unapplied("Traefik", f"has no router for {name}, because tulle has no default rule", remedy)
     # Reported only if the policy blocks every Traefik.
-    blocked = [_blocked_by_policy(container, *path, rules_at, resolve) for path in paths]
+    blocked = [
+        _blocked_by_policy(container, endpoint, proxy_address, rules_at, resolve)
+        for endpoint, proxy_address in paths
+    ]
     return blocked[0] if all(blocked) else ignored_labels(container)
+
+
+def _labelled(container: ContainerInfo, address: str) -> Labelled:
+    """A container's labels and address. Without a port label, Traefik uses its lowest exposed port."""
+    return labelled_at(container, address, port=container.lowest_port)
 
 
 def _selected(container: ContainerInfo, endpoints: Sequence[Endpoint]) -> list[Endpoint]:
@@ -116,7 +127,7 @@ def _selected(container: ContainerInfo, endpoints: Sequence[Endpoint]) -> list[E
 
 
 def _paths(endpoints: Sequence[Endpoint], proxies: Sequence[Addresses]) -> Iterator[tuple[Endpoint, str]]:
-    """The endpoint to which each Traefik connects, and Traefik's address on that network."""
+    """For each Traefik: the first usable endpoint on a common network, and Traefik's address there."""
     for proxy in proxies:
         if common := [endpoint for endpoint in endpoints if addresses_of([endpoint]).keys() & proxy.keys()]:
             yield common[0], proxy[common[0].network.id]
@@ -135,7 +146,7 @@ def _blocked_by_policy(
             return int(sender) in resolve(endpoint.network, rule.name)
         return sender in (rule.subnet or ())
 
-    labelled = labelled_at(container, str(endpoint.addresses[0].ip), container.lowest_port)
+    labelled = _labelled(container, str(endpoint.addresses[0].ip))
     if port := blocked_port(labelled, rules_at(endpoint), matches):
         reason = f"cannot reach {container.shown}, whose policy does not allow it at port {port}"
         return Unapplied("Traefik", reason, f"allow Traefik's service name, such as traefik:{port}")

@@ -52,7 +52,7 @@ def watch(program: int, changed: Callable[[], None]) -> Notifications | None:
     ``program`` is the descriptor of ``PROGRAM``, which the kernel runs during each change. Raises OSError.
     """
     try:
-        changes = Notifications(_XFRM, _POLICY_CHANGES, lambda _: changed(), changed)
+        changes = Notifications(_XFRM, _POLICY_CHANGES, take=lambda _: changed(), missed=changed)
     except OSError as error:
         if error.errno != errno.EPROTONOSUPPORT:
             raise

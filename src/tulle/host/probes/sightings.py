@@ -15,11 +15,20 @@ from tulle.host.sockets.socket_filter import DROP, EQUAL, LOAD_HALF, LOAD_WORD, 
 _ALL, _IP, _ARP, _IPV6 = 3, 0x0800, 0x0806, 0x86DD
 _PROTOCOL = 0xFFFFF000
 """The special offset (``SKF_AD_PROTOCOL``) from which a filter loads a packet's EtherType."""
-_LAYOUTS = {4: ((_IP, 12, 16), (_ARP, 14, 24)), 6: ((_IPV6, 20, 36), (_IPV6, 20, 60))}
-"""For each IP version, two layouts: of IP packets, and of neighbour requests (ARP or neighbour solicitation).
-A layout is the EtherType, the offset of the source address, and the offset of the destination or requested
-address.
+_LAYOUTS = {
+    4: (
+        (_IP, 12, 16),  # the source and the destination
+        (_ARP, 14, 24),  # the sender and the requested address
+    ),
+    6: (
+        (_IPV6, 8 + 12, 24 + 12),  # the source and the destination
+        (_IPV6, 8 + 12, 48 + 12),  # a neighbour solicitation: the source and the requested address
+    ),
+}
+"""The packets to capture for each IP version: the EtherType, and the offsets of two addresses from the end of
+the Ethernet header. ``+ 12`` skips to the last four bytes of an IPv6 address.
 """
+_CAPTURED_BYTES = 64  # up to the end of the last address in ``_LAYOUTS``
 _MAX_PACKETS = 300
 """Limit for captured packets; more of a busy connection would show nothing new."""
 
@@ -44,7 +53,7 @@ def watch(address: IPv4Address, other: IPv4Address, seconds: float, version: int
         for _ in range(_MAX_PACKETS):
             if not ready_sockets([wire], until - time.monotonic()):
                 break
-            data, (interface, protocol, direction, *_) = wire.recvfrom(64)
+            data, (interface, protocol, direction, *_) = wire.recvfrom(_CAPTURED_BYTES)
             # Compare the addresses again: the packet may have arrived before the filter was attached.
             for wanted, *offsets in _LAYOUTS[version]:
                 source, target = (data[at : at + 4] for at in offsets)
@@ -68,6 +77,6 @@ def _filter(address: IPv4Address, other: IPv4Address, version: int) -> list[Inst
             (LOAD_WORD, 0, 0, destination),
             (EQUAL, 1, 0, int(address)),
             (EQUAL, 0, 1, int(other)),
-            (RETURN, 0, 0, 64),
+            (RETURN, 0, 0, _CAPTURED_BYTES),
         ]
     return [*code, DROP]

@@ -23,7 +23,9 @@ from tulle.host.sockets.msghdr import Vectors
 from tulle.host.sockets.socket_addresses import bound_socket, for_socket, from_socket
 from tulle.host.sockets.socket_buffers import set_buffer_size
 
-_IP_MTU_DISCOVER, _IPV6_MTU_DISCOVER, _PMTUDISC_DONT, _PMTUDISC_PROBE = 10, 23, 0, 3
+_IP_MTU_DISCOVER, _IPV6_MTU_DISCOVER = 10, 23  # socket options, with the next two values
+_PMTUDISC_DONT = 0  # do not set DF
+_PMTUDISC_PROBE = 3  # set DF, and ignore the kernel's path MTU
 _SO_MEMINFO, _MEMINFO, _MEMINFO_DROPS = 55, struct.Struct("=9I"), 8
 
 RECEIVE_BUFFER = 8 << 20
@@ -60,8 +62,10 @@ class Datagrams(Protocol):
 
 
 class UdpSocket:
-    """The one UDP socket through which the sleeve reaches all peers. ``unsent`` counts datagrams that the
-    kernel refused.
+    """The one UDP socket through which the sleeve reaches all peers.
+
+    Two counters report losses: ``unsent`` for outgoing datagrams that the kernel did not accept, and
+    ``refused`` for incoming datagrams. A ``Vectors`` is an array of ``struct iovec`` for a list of buffers.
     """
 
     def __init__(self, port: int, address: str = "") -> None:
@@ -118,8 +122,8 @@ class UdpSocket:
         return size, stride or size, self._source
 
     def receive(self, rooms: Sequence[Vectors]) -> list[Received]:
-        """Like ``receive_one``, for several buffers in one system call. Returns one result for each filled
-        buffer.
+        """Like ``receive_one``, for several buffers in one system call. Each of the ``rooms`` is the
+        scatter list of one buffer. Returns one result for each filled buffer.
         """
         try:
             return self._receiving.receive(rooms)
@@ -135,14 +139,14 @@ class UdpSocket:
         """
         if self._sending.waiting:  # it must not overtake the queued datagrams
             self._sending.flush()
-        problem = self._send_now(pieces, endpoint, df, local)
-        if problem == errno.EAGAIN and self._backpressure.wait_for_room():
-            problem = self._send_now(pieces, endpoint, df, local)
-        if local and problem in _SOURCE_ERRORS:
+        error_number = self._send_now(pieces, endpoint, df, local)
+        if error_number == errno.EAGAIN and self._backpressure.wait_for_room():
+            error_number = self._send_now(pieces, endpoint, df, local)
+        if local and error_number in _SOURCE_ERRORS:
             return self.send(pieces, endpoint, df)
-        if problem:
+        if error_number:
             self.unsent += 1
-        return problem
+        return error_number
 
     def _send_now(self, pieces: Sequence[Buffer], endpoint: UdpAddress, df: bool, local: str) -> int:
         try:
@@ -218,22 +222,23 @@ class UdpSocket:
         finally:
             self._socket.setsockopt(socket.IPPROTO_IP, _IP_MTU_DISCOVER, _PMTUDISC_PROBE)
 
-    def _send_failed(self, problem: int, post: QueuedData) -> None:
-        """Handle a queued GSO buffer that the kernel has refused with the errno ``problem``.
+    def _send_failed(self, error_number: int, queued: QueuedData) -> None:
+        """Handle a queued GSO buffer that the kernel has refused with this error.
 
         If the interface cannot split it (EIO), or its source address is gone, its datagrams are sent one by
         one. Otherwise they are lost.
         """
-        size = sum(map(len, post.pieces.pieces[post.first : post.first + post.buffer_count]))
-        datagrams = -(-size // post.segment_size) if post.segment_size else 1
-        lost_source = post.local and problem in _SOURCE_ERRORS
-        cannot_split = problem == errno.EIO and datagrams != 1
+        buffers = queued.pieces.pieces[queued.first : queued.first + queued.buffer_count]
+        size = sum(map(len, buffers))
+        datagrams = -(-size // queued.segment_size) if queued.segment_size else 1  # rounded up
+        lost_source = queued.local and error_number in _SOURCE_ERRORS
+        cannot_split = error_number == errno.EIO and datagrams != 1
         if not (lost_source or cannot_split):
             self.unsent += datagrams
             return
-        pieces_each = post.buffer_count // datagrams
-        for first in range(post.first, post.first + post.buffer_count, pieces_each):
-            self.send((post.pieces.join(first, pieces_each),), post.endpoint, local=post.local)
+        pieces_each = queued.buffer_count // datagrams
+        for first in range(queued.first, queued.first + queued.buffer_count, pieces_each):
+            self.send((queued.pieces.join(first, pieces_each),), queued.endpoint, local=queued.local)
 
     def _configure(self) -> None:
         own = self._socket
@@ -241,7 +246,7 @@ class UdpSocket:
         if own.family == socket.AF_INET6:
             own.setsockopt(socket.IPPROTO_IPV6, _IPV6_MTU_DISCOVER, _PMTUDISC_PROBE)
         self.set_gro(True)
-        if own.getsockname()[0] in ("0.0.0.0", "::"):
+        if own.getsockname()[0] in ("0.0.0.0", "::"):  # datagrams can arrive at any address of this host
             control_messages.request_local_addresses(own)
         own.setblocking(False)
         set_buffer_size(own, socket.SO_SNDBUF, SEND_BUFFER)

@@ -33,7 +33,7 @@ def dns_records(container: ContainerRecord) -> list[DnsRecord]:
     A backend's project comes before its ports. Otherwise a host with tulle 0.16 would see the ports first,
     and take the container for a replica of another project's service.
     """
-    if not container.runs or container.is_second_copy:
+    if not container.runs or container.is_second_copy:  # a second copy: another host owns its data
         return []
     return [
         DnsRecord(
@@ -42,7 +42,7 @@ def dns_records(container: ContainerRecord) -> list[DnsRecord]:
             IPv4Address(address),
         )
         for endpoint in container.endpoints
-        if endpoint.holder and endpoint.domain
+        if endpoint.holder and endpoint.domain  # "" if it cannot have records now, or its host has no DNS
         for name in _names(container, endpoint)
         for address in endpoint.addresses
     ]
@@ -59,6 +59,11 @@ def relative_name(name: str, domain: str) -> str:
 
 
 def _names(container: ContainerRecord, endpoint: EndpointRecord) -> Iterator[str]:
+    """The fully qualified names on one network: the project, the ordinary names, the identities, the ports.
+
+    Only a *backend*, an endpoint to which a published port forwards, has a name for its project.
+    """
+
     def complete(name: str) -> str:
         return name if name.endswith(".") else f"{name}.{endpoint.domain}"
 
@@ -68,12 +73,15 @@ def _names(container: ContainerRecord, endpoint: EndpointRecord) -> Iterator[str
         yield complete(name)
     for name in endpoint.identities:
         yield encode_name(complete(name).lower(), Kind.IDENTITY)
-    for backend in endpoint.ports:
-        ((port, _),) = parse_ports(backend.port)
-        name = claim_name(
-            PortRequest(backend.place, container.service or container.name, port, backend.target)
+    for published in endpoint.ports:
+        [(port, _target)] = parse_ports(published.port)  # the text has exactly one port
+        request = PortRequest(
+            place=published.place,  # in the queue of the services that request this port
+            name=container.service or container.name,
+            port=port,
+            target=published.target,
         )
-        yield complete(name).lower()
+        yield complete(claim_name(request)).lower()
 
 
 def unready_form(name: str) -> str:

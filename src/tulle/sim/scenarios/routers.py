@@ -1,6 +1,8 @@
 """Scenarios: NAT and firewalls between hosts.
 
 Two hosts *meet* if they exchange frames without a relay. ``Meet(pairs, seconds)`` checks that.
+``Converge(seconds)`` checks that all hosts get the same state in that time. ``Filter`` blocks the kernel's
+tunnels between two hosts, and with ``datagrams`` all UDP.
 """
 
 from itertools import combinations
@@ -21,7 +23,7 @@ def some_sites(plan: Plan, hosts: range) -> tuple[Site, ...]:
     while rest:
         size = plan.rng.choice((1, 1, 2))
         here, rest = tuple(rest[:size]), rest[size:]
-        lifetime = plan.rng.choice((20.0, 30.0, 120.0))
+        lifetime = plan.rng.choice((20.0, 30.0, 120.0))  # seconds until an idle NAT mapping expires
         kind = plan.rng.choice(tuple(Kind))
         sites.append(Site(here, kind, lifetime, hairpin=plan.rng.random() < 0.5))
     return tuple(sites)
@@ -34,7 +36,7 @@ def who_meet(settings: Settings) -> Pairs:
     def can_exchange(first: int, other: int) -> bool:
         here, there = home.get(first), home.get(other)
         if here is None or there is None or here.kind is None or there.kind is None:
-            return True
+            return True  # one of them is not behind NAT
         return here is there or can_meet(here.kind, there.kind)
 
     return tuple(pair for pair in combinations(range(1, settings.hosts + 1), 2) if can_exchange(*pair))
@@ -49,7 +51,7 @@ def _cluster(plan: Plan) -> Pairs:
     settings = Settings(hosts=size, targets=1, sleeve=True, sites=some_sites(plan, range(2, size + 1)))
     plan.cluster(settings)
     for host in plan.hosts:
-        plan.launch(host, "all")
+        plan.launch(host, hostname="all")
     plan.do(Converge(90), AllGranted(), FramesPass())
     return who_meet(settings)
 

@@ -1,6 +1,7 @@
 """Garbage-collects the driver's endpoints and addresses that no container has, according to the kernel.
 
-They remain after a crash of Docker or of the daemon. This needs no engine.
+They remain after a crash of Docker or of the daemon. Finding them needs no call to Docker: an endpoint is
+*running* if the kernel shows its interface in a container.
 
 Idle addresses, which a user chose and Docker has released, are not collected.
 """
@@ -39,30 +40,35 @@ class Leftovers:
 
     async def remove(self) -> float:
         """Check once. Returns the seconds until the next check. Raises OSError and UserError."""
-        if self._unused and await self._engine_is_busy():  # a start may still need them, so begin again
+        # A start in progress may still need what the last check found, so that check is discarded.
+        if self._unused and await self._engine_is_busy():
             self._unused = set()
         running = await self._driver.running()
         self.claim(running)
-        veths = {endpoint.veth for endpoint in running}
+        running_veths = {endpoint.veth for endpoint in running}
         needed = self._driver.needed_addresses(running) | self._ipam.idle
-        endpoints = [endpoint for endpoint in self._driver.endpoints() if endpoint.veth not in veths]
-        addresses = {ident: address for address, ident in self._ipam.held().items() if address not in needed}
-        before, self._unused = self._unused, {*(endpoint.veth for endpoint in endpoints), *addresses}
-        for endpoint in endpoints:
-            if endpoint.veth in (before or ()):
+        unused_endpoints = [each for each in self._driver.endpoints() if each.veth not in running_veths]
+        unused_addresses = {
+            ident: address for address, ident in self._ipam.held().items() if address not in needed
+        }
+        is_first_check, unused_before = self._unused is None, self._unused or set()
+        self._unused = {*(endpoint.veth for endpoint in unused_endpoints), *unused_addresses}
+        for endpoint in unused_endpoints:
+            if endpoint.veth in unused_before:
                 await self._driver.disconnect(endpoint)
-        for ident, address in addresses.items():
+        for ident, address in unused_addresses.items():
             if self._ipam.holder(address) != ident:
                 continue  # Docker has released it meanwhile
+            # Unlike ``needed``, this includes the endpoints that are not running, but still exist.
             is_needed = address in self._driver.needed_addresses(self._driver.endpoints())
-            if ident in (before or ()) and not is_needed:
+            if ident in unused_before and not is_needed:
                 await self._ipam.free(address)
             else:
                 await self._ipam.remove_names(ident)
-        return RECHECK_DELAY if before is None else INTERVAL
+        return RECHECK_DELAY if is_first_check else INTERVAL
 
     def claim(self, running: list[Endpoint]) -> None:
-        """Allocate the addresses of these containers again, as soon as their networks are known."""
+        """Allocate the addresses of the ``_unclaimed`` endpoints again, once their networks are known."""
         for endpoint in running:
             if endpoint.veth in self._unclaimed and not endpoint.lacks_network:
                 self._unclaimed.remove(endpoint.veth)

@@ -44,11 +44,12 @@ class NetworkStatus:
     ) -> None:
         """Do the work for one network, unless it is backing off. Raises EngineUnreachable.
 
+        ``key`` identifies the work across passes, and ``describe`` turns its error into a problem.
         A failure is reported, and backs off, only when it has lasted for ``report_delay`` seconds.
         """
         self._attempted.add(key)
         last = self._failures.get(key)
-        # The timer that runs the passes (``Check``) fires as much as a second early.
+        # ``- 1``: the timer that runs the passes (``Check``) fires as much as a second early.
         if last is not None and last.is_reported and time.monotonic() < last.retry_at - 1:
             return
         try:
@@ -74,7 +75,7 @@ class NetworkStatus:
             failure.retry_at = 0
 
     def end_pass(self) -> float | None:
-        """Forget the networks that needed no work. Returns the seconds until the next retry."""
+        """Forget the networks that needed no work. Returns the seconds until the next retry, if any."""
         self._failures = {key: failure for key, failure in self._failures.items() if key in self._attempted}
         self._attempted.clear()
         now = time.monotonic()
