@@ -26,8 +26,8 @@ class ReplyTimes:
     def add(self, seconds: float, age: float, *, is_exact: bool) -> None:
         """Add a reply that took ``seconds``.
 
-        ``is_exact``: this daemon was on time, so the path has caused the delay. Only then does the average
-        change.
+        ``is_exact`` is false if this daemon was busy, so that the reply may have waited to be read. Such a
+        reply does not change the average, but can still lengthen the ``timeout``.
         """
         if is_exact:
             before = seconds if self.average is None else self.average
@@ -51,7 +51,11 @@ class ReplyTimes:
 
 
 class LossRate:
-    """The share of recent probes without a reply."""
+    """The share of recent probes without a reply.
+
+    The losses since the last reply are provisional. Either the next reply keeps them (``confirm``), or the
+    path fails, which undoes them (``forget_outage``).
+    """
 
     def __init__(self) -> None:
         self._rate = self._rate_at_last_reply = 0.0
@@ -63,7 +67,7 @@ class LossRate:
         return self._rate if self._probes >= _LOSS_SAMPLES else None
 
     def add(self, *, lost: bool, age: float = 0.0) -> None:
-        """Count one probe. ``age``: the seconds since the previous reply."""
+        """Count one probe. ``age``: if it got a reply, the seconds since the previous reply."""
         self._probes += 1
         self._rate += (lost - self._rate) * _weight(age, _LOSS_SAMPLES)
 

@@ -11,7 +11,11 @@ from tulle.mesh.peername import PeerName, format_name
 
 
 class Absences:
-    """Records since when each peer has been unreachable. ``Directory`` keeps it up to date."""
+    """Records since when each peer has been unreachable. ``ipam.directory`` reports the changes.
+
+    It has two independent tables: ``_away_since`` is for ``advice``, and ``unreachable_owners`` is only read
+    by ``core.ipam.lost_hosts``.
+    """
 
     def __init__(self) -> None:
         self.host_responds: Callable[[PeerName], bool] = lambda _: False
@@ -21,7 +25,7 @@ class Absences:
         includes owners that the daemon has never reached.
         """
         self._away_since: dict[PeerName, float] = {}
-        """When each peer that was reachable in this run became unreachable. ``advice`` uses these times."""
+        """When each peer that was reachable in this run became unreachable."""
         self._started_at: float | None = None
 
     def reachable_changed(self, before: Set[PeerName], after: Set[PeerName], mono: float) -> None:
@@ -30,14 +34,14 @@ class Absences:
         self._away_since = {peer: at for peer, at in self._away_since.items() if peer not in after}
 
     def track_owners(self, unreachable: Set[PeerName], known: Set[PeerName], mono: float) -> None:
-        """Set the unreachable owners, and forget all peers except the ``known`` peers."""
+        """Set the unreachable owners, and forget the peers that are not ``known`` to the ring or the mesh."""
         self._start(mono)
         self.unreachable_owners = {peer: self.unreachable_owners.get(peer, mono) for peer in unreachable}
         self._away_since = {peer: at for peer, at in self._away_since.items() if peer in known}
 
     def advice(self, away: Iterable[PeerName], mono: float) -> str:
         """Return the advice on how to free the addresses of the unreachable peers ``away``. It is "" if one
-        of them may only be restarting.
+        of them may only be restarting: its host responds, or it has been away for less than ``ABSENCE``.
 
         A peer that this run has never reached has been unreachable at least since our own start.
         """

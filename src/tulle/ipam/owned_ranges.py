@@ -7,6 +7,9 @@ allocated again here, appears in the status, and is requested from its new owner
 A *reserved* address is kept for the container that had it before (``core.networks.reservations``); this is
 unrelated to the reserve. It is allocated or given away only when nothing else is free. If the reservation is
 *firm*, only a request for exactly that address gets it.
+
+Addresses are integers here. An ephemeral host never changes the ring (``ephemeral_blocks``): it neither gives
+addresses away, nor raises the versions or corrects the free counts of its entries.
 """
 
 from collections.abc import Collection, Iterable, Iterator, Mapping
@@ -58,9 +61,9 @@ class OwnedRanges:
         self.released = ReleasedAddresses(released, journal)  # recently released; they are reused last
         self.reserved: dict[int, bool] = {}  # whether each reservation is firm, oldest first; not stored
         # Three indexes for finding free addresses. They differ in which addresses count as used:
-        self.space = Space()  # the allocated addresses
-        self._unreserved = Space()  # the allocated and the ``reserved`` addresses
-        self._untouched = Space()  # the allocated, the ``reserved`` and the ``released`` addresses
+        self.space = Space()  # allocated; for what is free at all
+        self._unreserved = Space()  # allocated or ``reserved``; for donations and the ring's free counts
+        self._untouched = Space()  # allocated, ``reserved`` or ``released``; for first choices and lending
         # Ephemeral hosts:
         self.is_ephemeral = is_ephemeral
         self.borrowed_pieces: set[Range] = set()
@@ -92,7 +95,8 @@ class OwnedRanges:
 
     def _usable_reserved(self, within: Range) -> Iterator[int]:
         """The reserved addresses that a request for this range may get if nothing else is free."""
-        return (address for address, is_firm in self.reserved.items() if not is_firm or within.size == 1)
+        is_for_one_address = within.size == 1
+        return (address for address, is_firm in self.reserved.items() if not is_firm or is_for_one_address)
 
     def _free_among(self, addresses: Iterable[int], ranges: Collection[Range]) -> Iterator[int]:
         return (
@@ -127,16 +131,17 @@ class OwnedRanges:
 
     def set_isolated(self, subnets: Collection[IPv4Network]) -> None:
         """Allocate addresses in these subnets only for requests that specify the subnet."""
-        self.has_isolated_networks, whole = bool(subnets), self._network
-        # `in` is several times faster than `subnet_of`, and there may be thousands of subnets.
+        self.has_isolated_networks = bool(subnets)
+        whole = self._network
+        # Test with `in` first: it is several times faster than `subnet_of`, and there may be thousands
+        # of subnets.
         inside = (subnet for subnet in subnets if subnet.network_address in whole and subnet.subnet_of(whole))
         self._isolated = sorted(map(network_range, inside))
 
     def _without_isolated(self, within: Range) -> list[Range]:
         """``within`` without the isolated networks, except for a network that contains all of it."""
-        return subtract(
-            [within], [isolated for isolated in self._isolated if isolated.clip(within) != within]
-        )
+        avoided = [isolated for isolated in self._isolated if isolated.clip(within) != within]
+        return subtract([within], avoided)
 
     def adopt(self, ring: Ring, save: bool = True) -> list[Range]:
         """Replace the ring. Returns the ranges that this peer lost."""
@@ -193,9 +198,9 @@ class OwnedRanges:
         clipped = wanted.clip(self.allocation_range)
         if clipped.size <= 0 or len(self.ring.entries) >= MAX_OWN_SPLIT or self.is_ephemeral:
             return None
-        reserved = self._free_among(self._usable_reserved(clipped), [clipped])
         given = self._unreserved.donation(clipped)
         if given is None:  # only reserved addresses may be left: give a single one
+            reserved = self._free_among(self._usable_reserved(clipped), [clipped])
             given = next((Range(address, address + 1) for address in reserved), None)
         if given is not None:
             self.adopt(self.ring.grant(given, to))
@@ -229,7 +234,7 @@ class OwnedRanges:
         return True
 
     def free_subnet(self, subnet: IPv4Network) -> IPv4Network | None:
-        """Find a subnet of the same size of which every address is ours and free."""
+        """Find a subnet as large as ``subnet``, anywhere in our ranges, in which every address is free."""
         for run in self.space.free_runs(self.allocation_range):
             for block in aligned_blocks(run):
                 if block.size >= subnet.num_addresses:
@@ -253,7 +258,7 @@ class OwnedRanges:
         return ranges
 
     def report_free(self) -> None:
-        """Correct the free counts in our entries."""
+        """Correct the free counts in our ring entries, by which other peers choose whom to ask for space."""
         self.free_counts_changed = False
         if not self.is_ephemeral:
             self.adopt(self.ring.report_free(self.me, self._unreserved.free_in))
@@ -265,6 +270,7 @@ class OwnedRanges:
         """
         if not self.free_counts_changed:
             return 0.0
+        # An arc is one of our entries with the ranges that it covers. Pair its reported and its real count.
         pairs = [
             (arc.entry.free, sum(map(self._unreserved.free_in, arc.ranges)))
             for arc in self.ring.arcs(self.me)

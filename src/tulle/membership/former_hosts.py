@@ -5,7 +5,8 @@ Each host finds the members by following chains of admissions from itself. For e
 and C, then B knows C only through A. So A's admissions must be kept even after A is removed: A is a
 *connector*. The first host of a cluster often is one.
 
-In an admission or a removal, the host ``signer`` admits or removes the host ``slot``.
+A host is identified by its public host key here. In an admission or a removal, the host ``signer`` admits or
+removes the host ``slot``.
 """
 
 from collections import deque
@@ -26,7 +27,8 @@ def removed_hosts(statements: Statements, gone: Iterable[bytes]) -> set[bytes]:
 
     ``gone``: the members that have left or were removed.
     """
-    # Removals without a number are left out, because they depend on the host's description; see ``Removal``.
+    # ``number`` counts a host's removals. Those that 0.3.3 signed have none, and are valid only in comparison
+    # with the host's description of itself (its HOST statement). So such a host cannot be forgotten.
     removed = {signed.slot for signed, content in contents(statements, REMOVAL, Removal) if content.number}
     candidates = removed.intersection(gone)
     if not candidates:
@@ -45,9 +47,8 @@ def without_connectors(statements: Statements, removed: Set[bytes], present: Set
         return set()
     admitted: dict[bytes, list[bytes]] = {}
     admitted_by: dict[bytes, list[bytes]] = {}
-    for statement_id in sorted(
-        statement_id for statement_id in statements.all if statement_id.kind == ADMISSION
-    ):
+    admissions = (statement_id for statement_id in statements.all if statement_id.kind == ADMISSION)
+    for statement_id in sorted(admissions):
         admitted.setdefault(statement_id.signer, []).append(statement_id.slot)
         admitted_by.setdefault(statement_id.slot, []).append(statement_id.signer)
     root = min(present)  # the same on all hosts, so that they keep the same statements
@@ -96,6 +97,7 @@ def _connectors(root: bytes, edges: Mapping[bytes, list[bytes]], removed: Set[by
                 waiting.append(neighbour)
             else:
                 waiting.appendleft(neighbour)
+    # Walk from each remaining host towards the root, as long as the path consists of removed hosts.
     needed: set[bytes] = set()
     for host in came_from.keys() - removed:
         step = came_from[host]

@@ -8,6 +8,9 @@
 
 Each hello has a random ``conn_id``. The XOR of both, ``conn_uid``, identifies the connection at both ends.
 
+A connection has a ``Link`` object from ``open`` on. An outbound connection also has a ``dial_target``: the
+state of the dialled address, such as its retries and its last error.
+
 The handshake also reveals two machines with one peer ID, usually because a disk was cloned. The machine with
 the lower *rank* is the clone, and must stop. The rank comes from the host's *moves* (``mesh.moves``): a host
 has moved if its state is found on another machine. The move is *pending*, and lowers the rank, until a
@@ -76,6 +79,7 @@ class Handshakes:
     def open(self, link_id: LinkId, remote: Address, local: Address, outbound: bool, now: Instant) -> Link:
         """Register a TCP connection that has just opened, and queue our hello on it."""
         conn_id = self._rng.getrandbits(64)
+        # Of two connections to one peer, both ends keep the one whose address the dialling end prefers.
         preference = self._connector.table.preference(remote) if outbound else 0
         ours = features(self._config, self._topology.me.short_id, conn_id, remote[0])
         ours |= move_features(self._moves)
@@ -86,13 +90,13 @@ class Handshakes:
             CHANNELS: " ".join(self.channel_names),
         }
         expected = self._connector.table.expected_peer(remote) if outbound else None
-        if expected is not None:
+        if expected is not None:  # the address was discovered, so tell which peer we look for there
             ours[SEEKS] = format_name(expected)
         private_key = self._rng.randbytes(32)
         session = self._session_factory(outbound, ours, self._config.password, private_key)
         link = Link(link_id, remote, local, outbound, session, now, preference, conn_id)
         self._links.add(link)
-        self._wake(link)
+        self._wake(link)  # it has data to send
         return link
 
     def receive(self, link: Link, received: Features, now: Instant) -> None:
@@ -150,7 +154,9 @@ class Handshakes:
         is_old_protected = not old_moves.pending and link_age >= PROBATION
         old_loses = old_moves.rank < new_rank and not is_old_protected
         loser, winner_hello = (old, duplicate.hello) if old_loses else (duplicate, old.hello)
-        is_clone = old_loses or new_rank < old_moves.rank  # otherwise the ranks decide nothing
+        # In the two further cases above, the duplicate is only disconnected. A clone must stop, which it
+        # learns from the reason: ``CLONE``, followed by the winner's move proof if there is one.
+        is_clone = old_loses or new_rank < old_moves.rank
         dial_target = self._connector.target_of(loser)
         reason = f"{CLONE} {winner_hello.move_proof}".rstrip() if is_clone else text
         self.refuse(loser, Unacceptable(reason), now)
@@ -197,7 +203,8 @@ class Handshakes:
         if dial_target is not None:
             dial_target.handshake_error = None
         theirs = read_features(received.values)
-        link.set_hello(theirs, link.conn_id ^ theirs.conn_id)
+        conn_uid = link.conn_id ^ theirs.conn_id
+        link.set_hello(theirs, conn_uid)
         if theirs.name == self._config.name and theirs.uid != self._config.uid:  # another host has our ID
             text = _same_name_text("this host", _host_of(link), theirs.name)
             self._problems.note(ProblemKind.NAMES, text, now.mono, _host_of(link), shared_id=theirs.name)
@@ -250,7 +257,8 @@ class Handshakes:
         """
         expected = self._connector.table.expected_peer(link.remote) if link.outbound else theirs.seeks
         reached = theirs.name if link.outbound else self._config.name
-        if expected not in (None, reached) and theirs.name in self._links.not_stale:
+        is_unexpected = expected not in (None, reached)
+        if is_unexpected and theirs.name in self._links.not_stale:  # a stale link is one that seems dead
             raise Unacceptable(f"{format_name(reached)} is there, not the peer that was looked for")
 
 

@@ -22,7 +22,7 @@ _ZONE = re.compile(r"[A-Za-z0-9_.@+-]{1,15}\Z")
 """The zone of an IPv6 address, which must be an interface name. Python's ``ipaddress`` accepts any text
 there, even line breaks."""
 _LIKE_A_PORT = re.compile(r"[^\[].*[^:]:6783\Z")
-"""An IPv6 address whose last group looks like the mesh port."""
+"""An IPv6 address without brackets whose last group looks like the mesh port: ``2001:db8::7:6783``."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,9 +44,9 @@ def parse_target(text: str) -> Target:
     text = text.strip()
     host, port = split_port(text)
     ip = parse_ip_address(host)
-    is_dns_name = ip is None and _HOST.match(host) and not _looks_numeric(host)
-    has_valid_port = port is None or (_PORT.match(port) and 0 < int(port) < 1 << 16)
-    if not has_valid_port or (ip is None and not is_dns_name) or (ip is not None and ip.is_unspecified):
+    has_valid_host = _is_dns_name(host) if ip is None else not ip.is_unspecified
+    has_valid_port = port is None or _is_port(port)
+    if not (has_valid_host and has_valid_port):
         raise UserError(
             f"{text[:80]!r} is not a peer; write its address or name, like 10.0.0.7, host2:6783 or"
             " [2001:db8::7]:6783"
@@ -66,7 +66,7 @@ def parse_address(text: str) -> Address | None:
     """Parse an IP address and port from gossip; None if it is invalid."""
     host, port = split_port(text)
     ip = parse_ip_address(host)
-    if ip is None or port is None or not _PORT.match(port) or not 0 < int(port) < 1 << 16:
+    if ip is None or port is None or not _is_port(port):
         return None
     return str(ip), int(port)
 
@@ -90,7 +90,8 @@ def encode_address(address: Address) -> str:
     """The address for gossip and storage: ``192.0.2.7:6783`` or ``2001:db8::7#6783``.
 
     IPv6 addresses do not get the usual brackets, because versions that connect only over IPv4 would dial such
-    an address in vain. They ignore the form with ``#``. Weave Net ignores it only for inbound connections.
+    an address in vain. They ignore the form with ``#``. Weave Net would dial even that form if it belongs to
+    an outbound connection, so it is told that all IPv6 connections are inbound (``without_dials_over_ipv6``).
     """
     ip, port = address
     return f"{ip}#{port}" if ":" in ip else f"{ip}:{port}"
@@ -144,8 +145,13 @@ def parse_ip_address(text: str) -> IPv4Address | IPv6Address | None:
     return address.ipv4_mapped or plain
 
 
-def _looks_numeric(host: str) -> bool:
-    return host.replace(".", "").isdigit()
+def _is_dns_name(host: str) -> bool:
+    """Only digits and dots, as in ``10.0.0.256``, do not count as a name."""
+    return _HOST.match(host) is not None and not host.replace(".", "").isdigit()
+
+
+def _is_port(text: str) -> bool:
+    return _PORT.match(text) is not None and 0 < int(text) < 1 << 16
 
 
 def listening_addresses(host: str | None, own: list[str]) -> list[str]:

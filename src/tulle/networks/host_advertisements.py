@@ -2,7 +2,17 @@
 
 Each function at the top builds a ``Fact``, and its docstring says what that fact states. This host passes its
 facts to ``advertise``, and ``note_channel`` gossips them as *notes*. ``HostAdvertisements`` reads the notes
-of all hosts, and tells which host uses a network or an address. ``note_numbers`` has the kinds of notes.
+of all hosts, and tells which host uses a network or an address.
+
+A note's *number* encodes its kind and subject (``note_numbers``), and a host has one note for each number. A
+fact is a number with one piece of that note's content, of which there are two forms:
+
+- ``entries`` are texts. For example, the note ``ROUTES`` lists subnets.
+- ``bits`` stand for a *block* of 256 addresses. For example, 10.32.5.7 is bit 7 in a note about 10.32.5.0.
+  A block's *index* is its first address divided by 256.
+
+The inherited ``_notes[peer][number]`` has all notes that are not empty. ``_latest`` returns an empty note in
+place of a missing one. An ``ident`` is a network's ID.
 """
 
 from collections import defaultdict
@@ -99,11 +109,11 @@ class HostAdvertisements(NoteChannel):
 
         # Indexes of ``_notes``, and what has changed in it.
         self._notes_of_block = defaultdict[int, set[AdvertisementKey]](set)
-        """The notes about each block of addresses, by its index."""
+        """The notes about each block of the shared network, by its index: one per host and prefix length."""
         self._changed_blocks: set[int] = set()  # since the last ``changed_blocks``
         self._changed_needs: set[PeerName] = set()  # since the last ``changed_needs``
         self._with_ipv6 = defaultdict[int, set[PeerName]](set)
-        """For each block's index, the hosts that have containers with IPv6 in that block."""
+        """The hosts that have containers with IPv6 in a block, by its index, which is the note's number."""
 
     # -- changes of the notes
 
@@ -147,6 +157,7 @@ class HostAdvertisements(NoteChannel):
             self.changes[Topic.ENGINE_ADDRESSES] += 1
 
     def _is_about_engine_network(self, number: int) -> bool:
+        """Whether a note with this number has addresses of a network of ``set_engine_networks``."""
         return note_numbers.address_notes_containing(number) in self._engine_networks
 
     # -- results of all notes
@@ -160,6 +171,7 @@ class HostAdvertisements(NoteChannel):
         return self._hosts_listing(network.id, note_numbers.WITH_CONTAINERS)
 
     def _hosts_listing(self, ident: str, kind: range) -> list[PeerName]:
+        """The hosts that list a network in a note of this kind. Several networks can share one note."""
         number = note_numbers.for_network(ident, kind)
         return sorted(
             name for name, notes in self._notes.items() if number in notes and ident in notes[number].entries
@@ -180,7 +192,10 @@ class HostAdvertisements(NoteChannel):
         return running, with_containers
 
     def changed_needs(self) -> set[PeerName]:
-        """The other hosts whose ``networks_of`` or ``routes_of`` may have changed since the last call."""
+        """The other hosts whose ``networks_of`` or ``routes_of`` may have changed since the last call.
+
+        ``needs.NetworkNeeds`` stores these two results for each host.
+        """
         changed, self._changed_needs = self._changed_needs, set()
         return changed
 
@@ -219,8 +234,9 @@ class HostAdvertisements(NoteChannel):
 
     def routes(self) -> set[IPv4Network]:
         """The private subnets to which any host has routes."""
-        notes = (notes[note_numbers.ROUTES] for notes in self._notes.values() if note_numbers.ROUTES in notes)
-        return {IPv4Network(entry) for note in notes for entry in note.entries}
+        number = note_numbers.ROUTES
+        route_notes = (notes[number] for notes in self._notes.values() if number in notes)
+        return {IPv4Network(entry) for note in route_notes for entry in note.entries}
 
     def routes_of(self, peer: PeerName) -> set[IPv4Network]:
         return set(map(IPv4Network, self._latest(AdvertisementKey(peer, note_numbers.ROUTES)).entries))
@@ -254,6 +270,7 @@ class HostAdvertisements(NoteChannel):
         return {index * BLOCK_SIZE: self._block(index) for index in changed}
 
     def _block(self, index: int) -> AddressBlock:
+        """The union of all hosts' notes about a block of the shared network."""
         notes = [self._notes[key.peer][key.number] for key in self._notes_of_block[index]]
         taken = [note for note in notes if note.bits]
         if not taken:

@@ -59,17 +59,25 @@ def restored_needs(records: Iterable[tuple[str, str, bytes]]) -> list[HostNeeds]
 
 
 class NetworkNeeds:
-    """Combines the current notes of connected hosts with the stored needs of absent hosts."""
+    """Combines the current notes of connected hosts with the stored needs of absent hosts.
+
+    Another host with stored needs is in one of three states:
+
+        absent     not in ``_connected``            its stored needs apply, as ``Need.ABSENT``
+        awaited    connected, but without notes     the same, until its notes arrive or ``NOTES_TIMEOUT`` ends
+        present    connected, and not awaited       its notes apply, and are copied to its stored needs
+    """
 
     def __init__(self, me: PeerName, hosts: HostAdvertisements, stored: Iterable[HostNeeds] = ()) -> None:
         self._me, self._hosts = me, hosts
         self._last = {needs.peer: needs for needs in stored}  # what each other host advertised last
+        # The arguments of the last ``update``. None makes the first call see a change.
         self._connected: Set[PeerName] = frozenset()
         self._owners: Set[PeerName] | None = None
         self._members: Container[PeerName] = ()
         self._awaited: dict[PeerName, float] = {}
         """The deadlines for the notes of hosts that have returned."""
-        self._unsaved: list[Save] = []
+        self._unsaved: list[Save] = []  # the next ``update`` returns them, including those from ``tick``
         self.changes = 0
         """Increases whenever the stored needs change."""
 
@@ -84,7 +92,10 @@ class NetworkNeeds:
         return needs
 
     def preventing(self, network: Network, removal: Removal = Removal.BY_NAME) -> dict[PeerName, Need]:
-        """The hosts whose need keeps this network in the cluster despite this kind of removal."""
+        """The hosts whose need keeps this network in the cluster, although a user has removed its copy.
+
+        ``removal`` is the user's command. With the default, stopped containers of present hosts are ignored.
+        """
         return {peer: need for peer, need in self.of(network).items() if prevents(need, removal)}
 
     def is_needed_elsewhere(self, network: Network) -> bool:
@@ -112,7 +123,7 @@ class NetworkNeeds:
         """
         changed = self._hosts.changed_needs()
         if connected is not self._connected or owners is not self._owners or members is not self._members:
-            changed |= connected - self._connected
+            changed |= connected - self._connected  # the hosts that have just connected
             self._connected, self._owners, self._members = connected, owners, members
             for peer in self._last.keys() - connected - owners:
                 if peer not in members:
@@ -135,12 +146,14 @@ class NetworkNeeds:
         return min(self._awaited.values(), default=math.inf)
 
     def _read_notes(self, peer: PeerName) -> None:
+        """Replace a host's stored needs by what its notes say. A host without notes needs nothing."""
         if self._awaited.pop(peer, None) is not None:  # its needs no longer count as ABSENT
             self.changes += 1
         running, with_containers = self._hosts.networks_of(peer)
         self._remember(_bounded(peer, running, with_containers - running, self._hosts.routes_of(peer)))
 
     def _remember(self, needs: HostNeeds) -> None:
+        """Store a host's needs if they have changed. Empty needs delete its record."""
         nothing = HostNeeds(needs.peer)
         if needs == self._last.get(needs.peer, nothing):
             return

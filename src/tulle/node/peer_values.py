@@ -33,7 +33,11 @@ class PeerValue(NamedTuple):
 
 
 class PeerValues(PeerRecords[PeerValue]):
-    """A channel of such values. ``uid`` is our current UID, ``value`` our value."""
+    """A channel of such values. ``uid`` is our current UID, ``value`` our value.
+
+    ``PeerRecords`` merges and gossips the records. It provides ``_records``, by peer; ``_own``, what our
+    record should contain; ``_known``, the peers of the topology; and ``generation``, which counts changes.
+    """
 
     name: str
     what: str
@@ -58,7 +62,9 @@ class PeerValues(PeerRecords[PeerValue]):
         return bytes([_FORMAT]) + b"".join(packed)
 
     def _decode(self, payload: bytes) -> Mapping[PeerName, PeerValue] | None:
-        if not payload or (payload[0] == _FORMAT and len(payload) % _RECORD.size != 1):
+        """The records in a message; None if it has a later version's format. Raises BadMessage."""
+        has_partial_record = (len(payload) - 1) % _RECORD.size != 0  # after the byte for the format
+        if not payload or (payload[0] == _FORMAT and has_partial_record):
             raise BadMessage(f"a message about {self.what} ends early")
         if payload[0] != _FORMAT:
             return None

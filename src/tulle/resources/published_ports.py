@@ -2,6 +2,10 @@
 
 There is no separate registry of ports. The result follows from the requests (``port_claims``) in the gossiped
 container records and the cluster settings, so all hosts compute the same backends.
+
+A request asks that a port forwards to the containers with one DNS name, its *candidates*. The requests for a
+port form its *queue*, ordered by their ``place`` and then by name, and the first name gets the port. The
+place ``WAITING`` marks a request whose port belongs to another Compose project: it gets no new connections.
 """
 
 from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
@@ -54,6 +58,7 @@ def reachable_over(version: int, targets: frozenset[Backend]) -> frozenset[Backe
 _Requesters = tuple[PortRequest, Sequence[Candidate]]
 """A request with the containers to which it applies."""
 _NO_PROJECT = ""
+"""The ``Candidate.project`` of a container without a Compose project. In contrast, None means unknown."""
 
 
 def _requests(
@@ -107,6 +112,7 @@ def _service(
     of_winner = [
         (request, each) for request, candidates in queue if request.name == winner for each in candidates
     ]
+    # The winner's known Compose projects, in the order of their best places.
     places = sorted({(request.place, each.project) for request, each in of_winner if each.project})
     projects = tuple(dict.fromkeys(project for _, project in places))
     zone = _zone_in(winner, zones)
@@ -114,9 +120,10 @@ def _service(
     first_project = projects[0] if projects else None
     is_internal = zones.get(zone)
     target_ports: dict[Candidate, int] = {}
-    for request, each in () if is_internal else of_winner:
-        if each.project in (_NO_PROJECT, first_project) and can_serve_remote_clients(each.origin):
-            target_ports.setdefault(each, request.target)
+    if not is_internal:
+        for request, each in of_winner:
+            if each.project in (_NO_PROJECT, first_project) and can_serve_remote_clients(each.origin):
+                target_ports.setdefault(each, request.target)
     serving = _serving_addresses(names, target_ports)
     return Service(
         name=winner,
@@ -129,7 +136,10 @@ def _service(
 
 
 def _serving_addresses(names: Catalog, target_ports: Mapping[Candidate, int]) -> list[tuple[int, int]]:
-    """The addresses that get new connections, sorted, each with the port of its first request."""
+    """The addresses that get new connections, sorted, each with the port of its first request.
+
+    ``names.serving`` keeps the ready containers, and avoids drained and failed hosts if there are others.
+    """
     by_address: dict[int, int] = {}
     for candidate in names.serving(target_ports):
         by_address.setdefault(candidate.address, target_ports[candidate])
@@ -158,6 +168,7 @@ def _backend(address: int, port: int, zone: str) -> Backend:
 
 
 def _zone_in(name: str, zones: Container[str]) -> str:
+    """``shop`` for ``web.shop``, if that is one of the ``zones``; "" for a name on the shared network."""
     _, dot, last = name.rpartition(".")
     return last if dot and last in zones else ""
 

@@ -52,15 +52,13 @@ class EngineFiles:
             elif not _has(path, data):
                 path.parent.mkdir(parents=True, exist_ok=True)
                 if isinstance(data, Path):
-                    unfinished = path.with_name(f".{path.name}.new")
-                    unfinished.unlink(missing_ok=True)
-                    unfinished.symlink_to(data)
-                    unfinished.replace(path)
+                    _replace_symlink(path, target=data)
                 else:
                     replace_file(path, data, mode)
         except OSError as error:
             if path not in self._logged:
-                level = logging.INFO if error.errno == errno.EROFS else logging.WARNING  # usual below /usr
+                is_read_only = error.errno == errno.EROFS  # that is usual below /usr
+                level = logging.INFO if is_read_only else logging.WARNING
                 log.log(level, "%s could not be changed: %s", path, error.strerror)
             self._logged.add(path)
             self.errors[path] = error
@@ -78,7 +76,10 @@ class NetworkFiles(NamedTuple):
 def read_networks(directories: Iterable[Path], *extensions: str) -> NetworkFiles:
     files = NetworkFiles({}, {})
     paths = (
-        path for place in directories for extension in extensions for path in place.glob(f"*.{extension}")
+        path
+        for directory in directories
+        for extension in extensions
+        for path in directory.glob(f"*.{extension}")
     )
     for path in sorted(paths):
         try:
@@ -100,6 +101,13 @@ def read_networks(directories: Iterable[Path], *extensions: str) -> NetworkFiles
 @lru_cache(maxsize=2 * MAX_NETWORKS)
 def _parsed(path: Path, _mtime: int) -> Any:  # the time is only part of the cache's key
     return json.loads(path.read_bytes())
+
+
+def _replace_symlink(path: Path, target: Path) -> None:
+    unfinished = path.with_name(f".{path.name}.new")
+    unfinished.unlink(missing_ok=True)
+    unfinished.symlink_to(target)
+    unfinished.replace(path)
 
 
 def _has(path: Path, content: bytes | Path) -> bool:
@@ -137,5 +145,6 @@ def names_here(
     found = {}
     for network in networks:
         second = second_name(network.name, shared)
-        found[second if network.name in others or second in ours else network.name] = network
+        needs_second = network.name in others or second in ours
+        found[second if needs_second else network.name] = network
     return found

@@ -23,12 +23,15 @@ _RUNTIME_DIRECTORY = re.compile(r"__pycache__|hsperfdata_.*")
 
 
 def possible_data(container: Container, accepted: Sequence[str] = ()) -> list[str]:
-    """The paths with files that may be data: not logs, caches or sockets, and not below ``accepted``."""
+    """The paths with files that may be data: not logs, caches or sockets.
+
+    ``accepted``: the paths that the user has agreed to leave behind. Files below them are ignored.
+    """
     groups = defaultdict[tuple[str, ...], list[PurePath]](list)
     for path in _changed(container):
         is_disposable = is_scratch(str(path.parent)) or _RUNTIME_DIRECTORY.fullmatch(path.parent.name)
         if not is_disposable and not any(map(path.is_relative_to, accepted)):
-            groups[path.parts[: GROUP_DEPTH + 1]].append(path)
+            groups[path.parts[: GROUP_DEPTH + 1]].append(path)  # the first part is "/"
     return [
         os.path.commonpath(paths)
         for paths in groups.values()
@@ -49,6 +52,7 @@ def preserve(container: Container) -> str:
 def _changed(container: Container) -> Iterator[PurePath]:
     """What differs from the image, without deleted files, mount points, and the directories above."""
     lines = docker.run("docker", "diff", container.id).stdout.split("\n")
+    # A line is a letter (Added, Changed or Deleted), a space and a path: "A /var/lib/store/db".
     kinds = {PurePath(line[2:]): line[0] for line in lines if line[1:3] == " /"}
     parents = {path.parent for path in kinds}
     mounts = [mount.destination for mount in container.mounts]

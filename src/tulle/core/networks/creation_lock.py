@@ -3,6 +3,9 @@
 Docker chooses a subnet without knowing of other hosts. The holder of the lock knows all networks, and no
 other engine adds one meanwhile, so it can tell whether that subnet and the network's name are unique.
 
+A host asks all others, and holds the lock once each has granted it. A host delays its response while it holds
+the lock itself, or has an earlier request of its own.
+
 A network is created even if the lock is not granted. tulle then chooses its subnet and addresses itself,
 instead of keeping Docker's choice.
 """
@@ -77,7 +80,7 @@ class CreationLock:
     def __init__(self, hosts: Hosts, channel: Callable[[], NetworkChannel], rpc: Rpc) -> None:
         self._hosts, self._channel, self._rpc = hosts, channel, rpc
         self._clock = 0
-        self._attempts: dict[str, _Attempt] = {}
+        self._attempts: dict[str, _Attempt] = {}  # by ``creation_id``, such as the new network's Docker ID
         rpc.serve(SUBJECT, self._respond)
 
     async def request(self, creation_id: str) -> None:
@@ -107,11 +110,15 @@ class CreationLock:
         """Whether a host is asked. An unreachable permanent host is, and so prevents the lock."""
         if not host.connected:
             return host.role is not Role.EPHEMERAL and not self._hosts.has_left(host.id)
+        # A Weave Net peer has neither a host key nor a version of tulle, and could not respond.
         runs_weave_net = host.role is Role.KEYLESS and not host.version
         return not runs_weave_net
 
     async def _ask(self, host: Host, request: Request) -> bool:
-        """Whether a host grants the lock, and gossip has brought all its networks here."""
+        """Whether a host grants the lock, and gossip has brought all its networks here.
+
+        An ephemeral host that does not respond counts as granting it, because such hosts disappear routinely.
+        """
         deadline = now().mono + TIMEOUT
         if host.connected and not host.version:  # it has just connected, and an RPC needs its version
             await wait_until(lambda: self._hosts[host.id].version, TIMEOUT / 2, _PAUSE)
@@ -120,7 +127,7 @@ class CreationLock:
             response = await self._rpc.call(host.id, SUBJECT, request, timeout)
         except UserError as error:
             log.info("a host does not confirm a new network: %s", error)
-            return host.role is Role.EPHEMERAL  # ephemeral hosts disappear routinely
+            return host.role is Role.EPHEMERAL
         remaining = deadline - now().mono
         is_current = await wait_until(lambda: self._channel().has_seen(response.versions), remaining, _PAUSE)
         return response.is_granted and is_current
@@ -140,4 +147,4 @@ class CreationLock:
         return Response(is_granted=not unfinished, versions=versions)
 
     def _digest(self) -> str:
-        return self._channel().digest(False, now()).hex()
+        return self._channel().digest(fine=False, now=now()).hex()

@@ -81,6 +81,8 @@ class Rpc:
         if peer == node.mesh.self_name:
             response = await self._handle(subject.name, request)
         else:
+            # The node does no I/O. It gets the request with a number, the ticket, and later reports the
+            # response or the error with that number, which ends this wait.
             response = await self._runner.tickets.ask(
                 lambda ticket: node.rpc.call(ticket, peer, subject.name, request, seconds, now())
             )
@@ -117,9 +119,9 @@ class Rpc:
     ) -> dict[PeerName, str]:
         """The peers that do not confirm that they have applied a change, each with the reason.
 
-        Only the ``expected`` response is a confirmation. An open connection is not, because it outlasts the
-        start of a partition. A refusal is not, because it may come from the peer's rate limit. The handler
-        should use ``await_gossip``.
+        The handler responds with True or False, and should use ``await_gossip``. Only the response
+        ``expected`` confirms the change. An open connection proves nothing, because it outlasts the start of
+        a partition. Neither does a refused request, because the peer's rate limit may have refused it.
         """
         return {
             peer: str(response) if isinstance(response, UserError) else "it has not applied the change yet"
@@ -128,6 +130,7 @@ class Rpc:
         }
 
     async def _respond(self, request: RpcRequest) -> None:
+        """Handle another host's request, and send it the response or the error."""
         channel = self._runner.node.rpc
         try:
             async with asyncio.timeout(MAX_SECONDS):
@@ -140,7 +143,7 @@ class Rpc:
             log_error(f"a request about {request.subject!r} has failed", error)
             channel.refuse(request, "an error in tulle, which its log describes")
         finally:
-            self._runner.pump()
+            self._runner.pump()  # sends what ``respond`` or ``refuse`` has queued in the node
 
     async def _handle(self, subject: str, body: object) -> object:
         handler = self._handlers.get(subject)

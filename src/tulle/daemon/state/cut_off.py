@@ -47,7 +47,9 @@ class CutOff(msgspec.Struct, frozen=True):
     Docker driver, and DOCKER if tulle itself had attached it."""
     network: str  # for DOCKER_NETWORK, the name in Docker
     remedy: str  # how the user connects it again
-    was_stopped: bool = False  # the container was not running when the host left
+    was_stopped: bool = False
+    """The container was not running when the host left. Only ``cluster leave`` shows such an entry, and
+    ``status`` then drops it."""
 
 
 class CutOffContainers:
@@ -97,7 +99,8 @@ class CutOffContainers:
                 entries += await _on_docker_networks(docker, veths)
             except UserError as error:
                 warnings.append(f"cannot list the containers that lose their Docker networks: {error}")
-        # That file exists while the driver runs, and while Docker still has networks of the driver.
+        # The driver's ``fail_fast_file`` exists while the driver runs, and while Docker still has networks of
+        # the driver. So without it, no stopped container can be on such a network.
         if docker is not None and fail_fast_file.exists(driver):
             try:
                 entries += await _stopped(docker, driver)
@@ -134,7 +137,7 @@ class CutOffContainers:
         ]
 
     async def _write(self, entries: Sequence[CutOff]) -> None:
-        """Raises OSError."""
+        """Replace the file; without entries, remove it. Raises OSError."""
         content = msgspec.json.encode(entries) if entries else b""
         await asyncio.to_thread(safeguards.write, self._file, content)
 
@@ -178,7 +181,7 @@ async def _on_docker_networks(docker: DockerClient, veths: set[str]) -> list[Cut
         except EngineRefused as error:
             log.debug("%s was just removed: %s", summary.name, error)
             continue
-        container = Container(AttachmentId(summary.id), "", "", summary.name)
+        container = Container(AttachmentId(summary.id), namespace="", reference="", name=summary.name)
         for network, settings in (inspected.network_settings.networks or {}).items():
             if is_ours(settings):
                 options = _connect_options(summary.name, settings)
@@ -192,7 +195,7 @@ async def _stopped(docker: DockerClient, driver: str) -> list[CutOff]:
     networks = {network.name for network in await list_networks(docker, driver)}
     return [
         CutOff(
-            Container(AttachmentId(summary.id), "", "", summary.name),
+            Container(AttachmentId(summary.id), namespace="", reference="", name=summary.name),
             DOCKER_NETWORK.name,
             network,
             f"it is stopped, and can start once the network {network} exists again",
@@ -233,6 +236,7 @@ async def _is_cut_off(entry: CutOff, endpoints: Endpoints, inventory: Inventory)
     """
     if entry.was_stopped:
         return False
+    # Any endpoint counts, except for the networks of Docker's driver, which are checked one by one below.
     is_attached_again = endpoints.of(entry.container.id) and entry.engine != DOCKER_NETWORK.name
     if is_attached_again:
         return False

@@ -20,7 +20,7 @@ POLLED_AT_ONCE = 8
 idle host's cost does not grow with the number of projects."""
 
 Expected = Mapping[str, bool | None]
-"""By path: whether the directory had files; None if it was missing."""
+"""What each directory was like, by path. True: it had files. False: it had none. None: it was missing."""
 
 
 class Watch:
@@ -29,10 +29,12 @@ class Watch:
     def __init__(self, changed: Callable[[str], None]) -> None:
         self._changed = changed
         self._expected: dict[str, Expected] = {}  # the latest project is last
-        self._turn, self._pause = 0, FIRST_POLL
+        self._turn = 0  # the position in ``_expected`` that the rotation has reached
+        self._pause = FIRST_POLL
         self.check = Check("the data of stopped services", self._poll)
 
     def expect(self, project: str, expected: Expected) -> None:
+        """Set the directories to watch for a project; without any, stop watching it."""
         if self._expected.get(project, {}) == expected:
             return
         self._expected.pop(project, None)
@@ -41,12 +43,15 @@ class Watch:
             self.check.request()
 
     async def _poll(self) -> float | None:
+        """Returns the seconds until ``check`` calls this again; None: not before the next request."""
         if not self._expected:
             return None
-        self._turn = self._turn + POLLED_AT_ONCE if self._turn + POLLED_AT_ONCE < len(self._expected) else 0
-        polled = dict(islice(reversed(self._expected.items()), POLLED_AT_ONCE))
+        next_turn = self._turn + POLLED_AT_ONCE
+        self._turn = next_turn if next_turn < len(self._expected) else 0
+        polled = dict(islice(reversed(self._expected.items()), POLLED_AT_ONCE))  # the most recently changed
         polled.update(islice(self._expected.items(), self._turn, self._turn + POLLED_AT_ONCE))
-        for project in await asyncio.to_thread(lambda: [name for name in polled if _differs(polled[name])]):
+        differing = await asyncio.to_thread(lambda: [name for name in polled if _differs(polled[name])])
+        for project in differing:
             self._changed(project)
         pause, self._pause = self._pause, min(1.5 * self._pause, LAST_POLL)
         return pause

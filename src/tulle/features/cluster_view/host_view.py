@@ -84,16 +84,12 @@ def with_traffic(view: HostView, traffic: HostTraffic) -> HostView:
 def _paths(report: Report) -> list[PathView]:
     """The paths to the connected peers, and then those to other peers: direct through NAT, or relayed."""
     router = report.router
-    linked = [
-        _path(
-            connection.peer,
-            connection.attrs
-            if connection.state == "established"
-            else ConnectionAttrs(reason=connection.attrs.reason),
-        )
-        for connection in router.connections
-        if connection.peer and connection.state in ("established", "pending")
-    ]
+    linked = []
+    for connection in router.connections:
+        if connection.peer and connection.state == "established":
+            linked.append(_path(connection.peer, connection.attrs))
+        elif connection.peer and connection.state == "pending":  # no frames pass, so keep only the reason
+            linked.append(_path(connection.peer, ConnectionAttrs(reason=connection.attrs.reason)))
     reached = {path_view.peer for path_view in linked if path_view.transport}
     others = [
         _path(direct_path.peer, direct_path.attrs)
@@ -106,6 +102,9 @@ def _paths(report: Report) -> list[PathView]:
 
 
 def _path(peer: str, attrs: ConnectionAttrs) -> PathView:
+    """A path with these attributes. It gets their ``reason`` only if it has no transport (``attrs.name``), or
+    if a better transport should be in use (``degraded``).
+    """
     return PathView(
         peer=peer,
         transport=attrs.name,
@@ -130,7 +129,7 @@ def _containers(report: Report) -> list[ContainerView]:
             image=rows[0].image,
             addresses=_unique(address.partition("/")[0] for row in rows for address in row.addresses),
             names=_unique(short_name(name, domain) for row in rows for name in resolvable(row.names)),
-            rules=next((", ".join(row.allow) or NOBODY for row in rows if row.allow is not None), ""),
+            rules=_allow_rules(rows),
             refused=sum(row.refused for row in rows),
             not_ready=rows[0].not_ready,
         )
@@ -138,15 +137,24 @@ def _containers(report: Report) -> list[ContainerView]:
     ]
 
 
+def _allow_rules(rows: Iterable[ContainerReport]) -> str:
+    """The text for ``ContainerView.rules``, from the first row that has a policy."""
+    for row in rows:
+        if row.allow is not None:  # None: it accepts all connections. Empty: it accepts none.
+            return ", ".join(row.allow) or NOBODY
+    return ""
+
+
 def recorded_view(record: ContainerRecord) -> ContainerView:
     """What gossip says about a container, for a host that cannot be asked."""
-    names = (name for endpoint in record.endpoints for name in endpoint.short_names)
+    # ``resolvable`` keeps the names that clients look up, and expects fully qualified names.
+    names = (f"{name}." for endpoint in record.endpoints for name in endpoint.short_names)
     return ContainerView(
         id=record.id,
         name=record.display_name,
         image=record.image,
         addresses=_unique(address for endpoint in record.endpoints for address in endpoint.addresses),
-        names=[name.removesuffix(".") for name in resolvable(f"{name}." for name in names)],
+        names=[name.removesuffix(".") for name in resolvable(names)],
     )
 
 

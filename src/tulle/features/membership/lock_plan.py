@@ -1,5 +1,7 @@
 """Decides which hosts ``tulle cluster encrypt`` makes members. It does no I/O.
 
+The code calls that command *lock*.
+
 The input is a *survey*, in which this host has asked all hosts for their keys (``locking``). Each other host
 is exactly one of these:
 
@@ -24,7 +26,7 @@ class Survey(msgspec.Struct, frozen=True):
     """What the host ``me`` knows after it has asked itself and the others whether they are ready."""
 
     me: PeerName
-    ready: Mapping[PeerName, Ready]
+    ready: Mapping[PeerName, Ready]  # each has a key, and the neighbours to which its UDP is blocked
     failed: Mapping[PeerName, str]  # why each of these is not ready
     stored_keys: Mapping[PeerName, bytes]
     reachable: Set[PeerName]  # the hosts that had a route after the last response
@@ -36,7 +38,7 @@ class LockPlan(msgspec.Struct, frozen=True):
     members: Mapping[PeerName, bytes]
     present: Set[PeerName]  # the members that are ready, and must agree
     excluded: Set[PeerName]  # outside, or left out
-    report: Locked
+    report: Locked  # the same classification for the user, with host names
 
     def check(self, terms: LockTerms, port: int) -> None:
         """Raise UserError if the plan needs ``--force``, or has members that the user has not confirmed."""
@@ -48,6 +50,7 @@ class LockPlan(msgspec.Struct, frozen=True):
         if reasons and not terms.force:
             advice = "Change that first, or repeat this with --force"
             raise UserError(f"nothing was changed: {'. '.join(reasons)}. {advice}", 409)
+        # ``expected``: the peer IDs of the members that the user has seen and confirmed, if any.
         if terms.expected and (new := set(map(format_name, self.members)).difference(terms.expected)):
             raise UserError(f"nothing was changed: {', '.join(new)} has joined meanwhile. Try it again", 409)
 
@@ -77,7 +80,8 @@ def plan_lock(survey: Survey, without: Sequence[str], host_of: Callable[[PeerNam
 
 
 def _listed(host: Host, is_off: bool) -> LockedHost:
-    return LockedHost(format_name(host.id), host.name, host.address[0] if host.address else "", is_off)
+    ip = host.address[0] if host.address else ""
+    return LockedHost(name=format_name(host.id), nickname=host.name, address=ip, off=is_off)
 
 
 def _blocked_pairs(

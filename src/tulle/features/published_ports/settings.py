@@ -1,4 +1,9 @@
-"""Adds and removes the cluster settings behind ``tulle port add`` and ``tulle port rm``."""
+"""Adds and removes the cluster settings behind ``tulle port add`` and ``tulle port rm``.
+
+A setting (``PublishedPort``) forwards a port of all hosts to the containers with one DNS name. A container's
+label can publish a port too. ``PortPlanner.services`` has the ports from both sources, but only the settings
+can be changed here.
+"""
 
 import secrets
 from collections.abc import Awaitable, Callable, Iterable
@@ -27,19 +32,22 @@ class PortSettings:
     async def add(self, wanted: PublishedPort) -> str:
         """Publish a port on all hosts. This replaces an earlier setting for the same port and name.
 
-        This host's kernel has the port when this returns, unless ``status`` says why not. Returns why this
-        host's options keep it closed; "" if they do not. Raises UserError and StorageError.
+        This host's kernel has the port when this returns, unless ``status`` says why not. Raises UserError
+        and StorageError.
+
+        Returns "", or the reason why this host's own options keep the whole port or range closed. The setting
+        is stored in both cases.
         """
         if self._node.names is None:
             raise UserError(
                 "this host runs without DNS, and ports belong to names: publish it on another host"
             )
         check(wanted)
-        self._check_reachable(name_of(wanted), self._node.names.domain)
+        self._check_name(name_of(wanted), self._node.names.domain)
         self._check_free(wanted)
         self._node.settings.add(secrets.token_bytes(ID_SIZE), wanted)
         port = port_of(wanted)
-        for published_port in self._settings():
+        for published_port in self._settings():  # remove the settings that the new one replaces
             if port_of(published_port).overlaps(port) and published_port != wanted:
                 self._node.settings.remove(published_port)
         await self._runner.saved()
@@ -54,7 +62,8 @@ class PortSettings:
 
     async def withdraw(self, port: Port) -> None:
         """Stop publishing a port on all hosts. Raises UserError and StorageError."""
-        forms = port._replace(affinity=False), port._replace(affinity=True)  # the user need not specify which
+        # Affinity is a field of ``Port``, but the user need not repeat it to remove the port.
+        forms = port._replace(affinity=False), port._replace(affinity=True)
         found = [published for published in self._settings() if port_of(published) in forms]
         if not found:
             service = next(filter(None, map(self._planner.services().get, forms)), None)
@@ -84,14 +93,23 @@ class PortSettings:
     def _settings(self) -> list[PublishedPort]:
         return self._node.settings.of_kind(PublishedPort)
 
-    def _check_reachable(self, name: str, domain: str) -> None:
+    def _check_name(self, name: str, domain: str) -> None:
+        """Raise UserError if ``name`` includes the domain, or is on an internal network.
+
+        ``web.shop`` is on the network with the zone ``shop``, and ``web`` is on the shared network.
+        """
         if is_under(name, domain):
             raise UserError(f"name the containers without the domain: {name[: -len(domain)]}")
         _, dot, zone = name.rpartition(".")
-        if dot and self._planner.zones().get(zone):  # True for an internal network
+        is_internal = dot and self._planner.zones().get(zone)
+        if is_internal:
             raise UserError(f"the network {zone} is internal: nobody outside reaches its containers")
 
     def _check_free(self, wanted: PublishedPort) -> None:
+        """Raise UserError at the limit of ports, or if the port overlaps a published port.
+
+        An overlap is allowed if both have the same name and the same port numbers.
+        """
         port, published = port_of(wanted), self._planner.services()
         if port not in published and len(published) >= MAX_PORTS:
             raise UserError(f"{MAX_PORTS} ports are published, which is the limit; remove some first", 409)

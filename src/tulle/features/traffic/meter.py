@@ -6,6 +6,7 @@ by pair. Each reading of the kernel's counters returns only new traffic, so it i
 for the metrics.
 
 A *pair* is a source and a destination MAC address. A container's *partners* are the other ends of its pairs.
+In the results, a host's ``name`` is its peer ID, and its ``nickname`` is its host name.
 """
 
 import asyncio
@@ -56,19 +57,23 @@ class TrafficMeter:
         containers: Callable[[], Awaitable[Sequence[ContainerReport]]],
         shared_network: str,
     ) -> None:
-        """``shared_network`` is the name of the shared network in responses."""
+        """``containers`` returns the status rows of this host's containers, one for each endpoint.
+        ``shared_network`` is the name of the shared network in responses.
+        """
         self._runner = runner
         self._kernel = kernel
         self._rpc = rpc
         self._container_rows = containers
         self.totals = TrafficTotals(runner.node, kernel.veths.endpoints, shared_network, self.read)
+        # The measurement of this host:
         self._lock = asyncio.Lock()
         self._interval_start = -math.inf
         self._pairs: dict[Pair, PairTraffic] = {}
         """The counts of the current interval. Empty after ``IDLE_TIMEOUT`` seconds without a request."""
         self._peers_at_start: dict[PeerName, Volume] = {}  # the counters when the interval began
         self._latest = HostTraffic(name="", nickname="")  # this host's last measurement
-        self._querying = asyncio.Lock()  # for ``_cluster_report``; ``_lock`` is for ``_latest``
+        # The last results of all hosts, which requests within ``MIN_INTERVAL`` share:
+        self._cluster_lock = asyncio.Lock()
         self._queried_at = -math.inf
         self._cluster_report = TrafficReport(hosts=[])
         rpc.serve(SUBJECT, self._respond)
@@ -77,7 +82,7 @@ class TrafficMeter:
         """The present traffic of this host, or of all reachable ones."""
         if not everywhere:
             return TrafficReport(hosts=[await self._measure_here()])
-        async with self._querying:
+        async with self._cluster_lock:
             if monotonic() - self._queried_at >= MIN_INTERVAL:
                 calls = self._rpc.call_others(SUBJECT, None)
                 here, others = await asyncio.gather(self._measure_here(), calls)
@@ -164,7 +169,7 @@ class TrafficMeter:
     ) -> list[ContainerTraffic]:
         """The containers of this host with their partners, those with the most traffic first."""
         here = {mac_bytes(row.mac): row for row in rows}
-        # The keys of ``by_partner`` have the local container first, whichever end has sent.
+        # 1. Sum the pairs. The keys of ``by_partner`` have the local container first, whichever end has sent.
         by_partner, by_container = defaultdict[Pair, Volume](Volume), defaultdict[bytes, Volume](Volume)
         ip_of: dict[bytes, bytes] = {}  # by MAC address
         for pair, traffic in pairs.items():
@@ -176,6 +181,7 @@ class TrafficMeter:
                 by_container[pair.target].add_received(traffic)
             ends = (pair.source, traffic.source_address), (pair.target, traffic.target_address)
             ip_of.update((mac, ip) for mac, ip in ends if any(ip))  # zeros mean that it is unknown
+        # 2. Describe each container, by its MAC address.
         networks = {mac_bytes(endpoint.mac): endpoint.network for endpoint in self._kernel.veths.endpoints}
         partners = Partners(self._runner.node, self._kernel.path, self._kernel.bridge.mac, here)
         found = {
@@ -188,6 +194,7 @@ class TrafficMeter:
             )
             for mac, volume in by_container.items()
         }
+        # 3. Add the busiest partners. The limit applies to all containers together.
         busiest = nlargest(MAX_PARTNERS, by_partner.items(), key=lambda item: _bytes(item[1]))
         for (mac, other), volume in busiest:
             partner = partners.describe(other, ip_of.get(other, bytes(4)), networks.get(mac, SHARED))

@@ -8,7 +8,7 @@ that wrote them. Instead, they are compared with an earlier listing, the *refere
     written, not listed  above 0     None        the number of rules, and the sets
     listed               above 0     a listing   all rules, and the sets
 
-``reset`` leads to one of the first two states. The first listing with the right number of rules then becomes
+``reset`` enters one of the first two states. The first listing with the right number of rules then becomes
 the reference.
 
 The kernel's *generation* counts the transactions on all tables. While it is the same as at the last
@@ -120,14 +120,15 @@ class ExpectedContents:
         if generation == self._intact_at:
             return ""
         listing = self._read(kernel)
-        if not listing.declarations:
+        if not listing.declarations:  # not even the table's own
             return "was removed"
         if not self._has_expected_rules(listing):
             return "had other rules"
         self._reference = listing
         for name, members in self._members.items():
             listed = kernel.members(self._family_id, self._name, name)
-            if listed != self._verified.get(name) and set(map(nft.boundary, listed)) != members:
+            is_unchanged = listed == self._verified.get(name)
+            if not is_unchanged and set(map(nft.boundary, listed)) != members:
                 return f"had other elements in the set {name}"
             self._verified[name] = listed
         self._intact_at = generation
@@ -162,7 +163,7 @@ class ExpectedContents:
         if not removals and not additions:
             return True
         new_rules = sum(message.kind == NEWRULE for message in additions)
-        if not kernel.reserve_echoes(new_rules):
+        if not kernel.reserve_echoes(new_rules):  # the socket's receive buffer cannot hold all echoes
             return False
 
         was_intact_at = self._begin_change()
@@ -170,7 +171,7 @@ class ExpectedContents:
         self.rule_count += new_rules - len(removals)
         reference.remove(comments)
         reference.add(echoed_rules)
-        reference.declarations = kernel.frame(self._family_id, self._name, reference.chains)
+        self._read_declarations(kernel, reference)  # a chain may have gained its first rule, or lost its last
         if reference.count() == self.rule_count:  # it differs if the kernel had no memory for an echo
             self._end_change(kernel, was_intact_at)
         return True
@@ -211,5 +212,8 @@ class ExpectedContents:
 
     def _read(self, kernel: NftSocket) -> _Listing:
         listing = _Listing(kernel.rules(self._family_id, self._name))
-        listing.declarations = kernel.frame(self._family_id, self._name, listing.chains)
+        self._read_declarations(kernel, listing)
         return listing
+
+    def _read_declarations(self, kernel: NftSocket, listing: _Listing) -> None:
+        listing.declarations = kernel.frame(self._family_id, self._name, listing.chains)

@@ -52,15 +52,22 @@ class Table(NamedTuple):
 class OwnedTable:
     """One table, and what it should contain. All methods raise OSError. All except the coroutines block.
 
-    An owner that calls ``want`` lets this object keep the commands, and ``restore`` writes them again. An
-    owner that calls ``write`` directly must restore the table itself.
+    Four methods set the expected contents:
+
+        method    writes the table           expects             who repairs a difference
+        want      if the commands are new    these commands      ``restore``, which writes them again
+        write     always                     these commands      the owner
+        expect    no                         these commands      the owner
+        adopt     no                         the kernel's rules  the owner
+
+    While no rules are expected (``_expected.rule_count`` is 0), the table is not in use, and not compared.
     """
 
     def __init__(self, table: Table) -> None:
         self.table, self._name, self._family_id = table, table.name, nfnetlink.FAMILIES[table.family]
         self._lock = threading.RLock()
         self._expected = ExpectedContents(table.family, table.name)
-        self.was_written = False  # whether this object has written, adopted or removed the table
+        self.was_written = False  # whether the expected contents were ever set, even by ``remove``
         self.wanted: Sequence[nft.Command] = ()  # the commands of the last ``want``
         self._is_as_wanted = False  # whether ``wanted`` was written successfully
 
@@ -172,8 +179,8 @@ class OwnedTable:
     async def differences(self, complete: bool, restore: Callable[[], Awaitable[None]]) -> list[Difference]:
         """What the reconciler must repair, by calling ``restore``.
 
-        Only a ``complete`` check reads the table. That is enough, because the kernel sends a notification for
-        each change, which causes such a check.
+        The reconciler makes partial and ``complete`` checks, and only the latter read the table. That is
+        enough, because the kernel sends a notification for each change, which causes a complete check.
         """
         wrong = await asyncio.to_thread(self.difference) if complete and self._expected.rule_count else ""
         return [Difference("firewall", str(self), wrong, restore)] if wrong else []

@@ -29,8 +29,9 @@ The message of a new link is longer, because it has all settings.
 """
 _FILTER_INFO = struct.Struct("=16xI")  # ``tcm_info``: the priority is in its upper 16 bits
 
-# NFT_MSG_NEWRULE and NFT_MSG_DELRULE, in the netlink subsystem of nftables.
-_NFT_RULES = 10 << 8 | 6, 10 << 8 | 8
+_NFTABLES = 10 << 8  # NFNL_SUBSYS_NFTABLES, in the upper byte of a message's type
+_NFT_RULES = _NFTABLES | 6, _NFTABLES | 8  # NFT_MSG_NEWRULE, NFT_MSG_DELRULE
+_NFT_HEADER = 4  # the size of ``nfgenmsg``, which precedes the attributes
 NFTA_RULE_TABLE, NFTA_RULE_CHAIN = 1, 2
 _CONTAINER_CHAINS = {
     (b"raw\0", b"PREROUTING\0"),
@@ -38,11 +39,11 @@ _CONTAINER_CHAINS = {
     (b"nat\0", b"DOCKER\0"),
     (b"nat\0", b"POSTROUTING\0"),
 }
-"""The chains in which Docker has rules for each container or port."""
+"""The chains, as (table, chain), in which Docker has rules for each container or port."""
 
 
 def is_routine_for_links(kind: int, body: bytes) -> bool:
-    """Whether an rtnetlink message is routine.
+    """Whether an rtnetlink message is routine. ``kind`` is its type, and ``body`` follows the netlink header.
 
     The removal of a tc filter or qdisc is never routine, and neither is a new filter of another tool.
     """
@@ -50,12 +51,12 @@ def is_routine_for_links(kind: int, body: bytes) -> bool:
         is_endpoint = body.startswith(_DOCKER_ENDPOINT, _NAME_OFFSET)
         return is_endpoint or _FEATURES_CHANGED in attributes(body[_LINK_HEADER:])
     if kind in _ADDRESSES:  # a new veth gets an IPv6 link-local address
-        family, _length, _flags, scope = body[:4]
+        family, _length, _flags, scope = body[:4]  # the first fields of ``ifaddrmsg``
         return (family, scope) == (socket.AF_INET6, SCOPE_LINK)
     if kind == RTM_NEWTFILTER:
         # tulle's own tc filters have this priority.
         return bool(_FILTER_INFO.unpack_from(body)[0] >> 16 == PRIORITY)
-    if kind == RTM_NEWNETCONF:
+    if kind == RTM_NEWNETCONF:  # a new link is routine, but a changed sysctl is not
         return len(body) > _ONE_SETTING
     return kind in (RTM_NEWQDISC, RTM_DELNETCONF, *_TC_CHAINS)
 
@@ -64,5 +65,5 @@ def is_routine_for_firewall(kind: int, body: bytes) -> bool:
     """Whether an nftables message is routine: it adds or deletes a rule in one of ``_CONTAINER_CHAINS``."""
     if kind not in _NFT_RULES:
         return False
-    rule = dict(attributes(body[4:]))
+    rule = dict(attributes(body[_NFT_HEADER:]))
     return (rule.get(NFTA_RULE_TABLE), rule.get(NFTA_RULE_CHAIN)) in _CONTAINER_CHAINS

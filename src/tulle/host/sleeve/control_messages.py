@@ -1,6 +1,9 @@
 """Encodes and decodes the ancillary data (cmsg) of the sleeve's UDP socket: the size of each datagram in a
 buffer of several (GSO and GRO), and the address of this host from which a datagram is sent, or at which it
 has arrived.
+
+The data has two forms. ``send_from`` and ``read`` use the tuples of Python's socket module (``Control``).
+``encode`` and ``decode`` use the kernel's bytes, for the system calls that ``sendmsg`` makes directly.
 """
 
 import socket
@@ -14,12 +17,13 @@ from tulle.host.sockets.socket_addresses import for_socket, from_socket
 
 UDP_GRO, _UDP_SEGMENT = 104, 103
 """Linux's socket options for receiving and for sending several datagrams in one buffer."""
-_SEGMENT = struct.Struct("=H")  # the size of each datagram that is sent, in ``_UDP_SEGMENT``
-_STRIDE = struct.Struct("=i")  # the size of each datagram that was received, in ``UDP_GRO``
+# The size of each datagram in such a buffer, which has another C type in each direction.
+_SENT_SIZE = struct.Struct("=H")  # in ``_UDP_SEGMENT``
+_RECEIVED_SIZE = struct.Struct("=i")  # in ``UDP_GRO``
 _INFO_4, _INFO_6 = struct.Struct("=4x4s4x"), struct.Struct("=16s4x")
 """``struct in_pktinfo`` and ``struct in6_pktinfo``, without an interface."""
 
-SPACE = socket.CMSG_SPACE(_STRIDE.size) + socket.CMSG_SPACE(_INFO_6.size)
+SPACE = socket.CMSG_SPACE(_RECEIVED_SIZE.size) + socket.CMSG_SPACE(_INFO_6.size)
 """Bytes for all control messages of one call."""
 
 Control = tuple[int, int, bytes]
@@ -60,7 +64,7 @@ def encode(segment: int, local: str, family: int) -> bytes:
     """The control data for datagrams of ``segment`` bytes (0: for one), from ``local`` ("": any address)."""
     controls: list[Control] = [send_from(local, family)] if local else []
     if segment:
-        controls.append((socket.IPPROTO_UDP, _UDP_SEGMENT, _SEGMENT.pack(segment)))
+        controls.append((socket.IPPROTO_UDP, _UDP_SEGMENT, _SENT_SIZE.pack(segment)))
     return b"".join(_pack(*control) for control in controls)
 
 
@@ -73,15 +77,15 @@ def _pack(level: int, kind: int, data: bytes) -> bytes:
 @lru_cache(maxsize=256)
 def read(controls: tuple[Control, ...]) -> tuple[int, str]:
     """The size of received datagrams (0: there is only one), and their destination ("": unknown)."""
-    stride, local = 0, ""
+    datagram_size, local = 0, ""
     for level, _, data in controls:
         if level == socket.IPPROTO_UDP:
-            (stride,) = _STRIDE.unpack_from(data)
+            (datagram_size,) = _RECEIVED_SIZE.unpack_from(data)
         elif level == socket.IPPROTO_IPV6:
             local, _ = from_socket((socket.inet_ntop(socket.AF_INET6, *_INFO_6.unpack(data)), 0))
-        else:
+        else:  # IP_PKTINFO
             local = socket.inet_ntoa(*_INFO_4.unpack(data))
-    return stride, local
+    return datagram_size, local
 
 
 @lru_cache(maxsize=256)

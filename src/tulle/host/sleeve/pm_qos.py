@@ -27,8 +27,11 @@ _NO_SLEEP = struct.pack("@i", 0)
 
 
 class PmQos:
-    """Counts single frames, and opens the device when ``MIN_FRAMES`` arrive within a ``WINDOW``. A timer then
-    checks each window, and closes the device as soon as there are fewer.
+    """Counts lone frames: tiny frames that arrive after a pause, and are probably requests.
+
+    - While the device is closed, no timer runs. Each time that ``MIN_FRAMES`` have arrived,
+      ``frame_received`` opens the device if they took less than a ``WINDOW``.
+    - While it is open, ``_check`` runs once per window, and closes it if there were fewer frames.
     """
 
     def __init__(self, device: str = DEVICE, clock: Callable[[], float] = time.monotonic) -> None:
@@ -36,12 +39,12 @@ class PmQos:
         self._clock = clock
         self._descriptor = -1  # of the open device; -1 while CPUs may sleep
         self._usable = True  # False once the device could not be opened
-        self._count = 0  # frames since ``_since``; while the device is open, since the last ``_check``
+        self._count = 0  # frames since ``frame_received`` or ``_check`` last evaluated this count
         self._since = float("-inf")  # when ``frame_received`` last reset ``_count``
         self._timer: asyncio.TimerHandle | None = None
 
     def frame_received(self) -> bool:
-        """Count a single frame. Returns True if this started a timer in the running event loop."""
+        """Count a lone frame. Returns True if this started a timer, so that the event loop has new work."""
         self._count += 1
         if self._descriptor >= 0 or self._count < MIN_FRAMES or not self._usable:
             return False

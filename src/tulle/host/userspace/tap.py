@@ -6,7 +6,12 @@ header*, with the hosts that it is from and for.
 
 The bridge knows no such header. So it is inserted after reading, and cut out before writing. Its place is
 between the vnet (offload) header and the Ethernet frame, so the offsets in the vnet header must be shifted
-each time.
+each time:
+
+    on the bridge                  | vnet header | Ethernet frame |
+    in the sleeve    | vnet header | tap header  | Ethernet frame |
+
+``PREFIX`` is the size of both headers together.
 """
 
 import asyncio
@@ -65,14 +70,16 @@ class BridgeTap(Tap):
 
     def __init__(self, name: str, switch: Switch) -> None:
         super().__init__(name)
-        # The base class reads into ``_buffers``. These views leave room in front for the tap header.
-        self._whole = self._buffers
-        self._buffers = [buffer[_SPACE:] for buffer in self._whole]
+        # The base class reads into ``_buffers``, which begin ``_SPACE`` bytes into the ``_whole_buffers``. So
+        # the Ethernet frame lands in its final place, and only the vnet header must move to the front.
+        self._whole_buffers = self._buffers
+        self._buffers = [buffer[_SPACE:] for buffer in self._whole_buffers]
         self._switch = switch
-        # For the switch's copies of frames from the bridge, and of frames that pass on to other hosts.
-        self._outbound, self._passing = Copies(), Copies()
-        self._passed_on: deque[memoryview] = deque()
-        """Frames for other hosts, which are sent when the sleeve has finished its current batch."""
+        # The switch gets the ``take`` of one of these, and calls it for each copy of a frame that it needs.
+        self._outbound = Copies()  # for frames from the bridge; reused at the next read
+        self._passing = Copies()  # for the frames in ``_relay_queue``; reused once they are sent
+        self._relay_queue: deque[memoryview] = deque()
+        """Frames from other hosts for further hosts. They are sent after the sleeve's current batch."""
 
     def write(self, frame: bytes) -> bool:
         """Discard a control frame, and return False.
@@ -95,15 +102,15 @@ class BridgeTap(Tap):
 
         Returns the frames that the bridge did not accept.
         """
-        refused, was_scheduled = [], bool(self._passed_on)
+        refused, was_scheduled = [], bool(self._relay_queue)
         for frame in frames:
             for_us, others = self._switch.from_wire(frame, self._passing.take)
-            self._passed_on += others
+            self._relay_queue += others
             if for_us:
                 is_accepted = self.write_data(frame)
                 if not is_accepted:
                     refused.append(frame)
-        if self._passed_on and not was_scheduled:
+        if self._relay_queue and not was_scheduled:
             # The sleeve calls this method while the event loop waits for I/O. Unlike ``call_soon``,
             # ``call_soon_threadsafe`` wakes the loop.
             asyncio.get_running_loop().call_soon_threadsafe(self._pass_on)
@@ -111,8 +118,8 @@ class BridgeTap(Tap):
 
     def _pass_on(self) -> None:
         """Give the queued frames for further hosts back to the sleeve."""
-        frames = list(self._passed_on)
-        self._passed_on.clear()
+        frames = list(self._relay_queue)
+        self._relay_queue.clear()
         if frames and self._take_data is not None:
             self._take_data(frames)  # the sleeve's callback for frames from this device
         self._passing.clear()
@@ -121,7 +128,7 @@ class BridgeTap(Tap):
         """Read frames from the bridge, and return the frames for other hosts, with their tap headers."""
         self._outbound.clear()
         found: list[memoryview] = []
-        for buffer, read in zip(self._whole, super()._read_frames(limit), strict=False):
+        for buffer, read in zip(self._whole_buffers, super()._read_frames(limit), strict=False):
             frame = buffer[: _SPACE + len(read)]
             frame[: VNET.size] = shifted_vnet_header(read, _SPACE)
             found += self._switch.from_bridge(frame, self._outbound.take)

@@ -12,6 +12,9 @@ quorum and without comparing clocks. The order prefers the copy that is more lik
 
 Only a claim's own host raises its rank, and only while the claim wins. So two hosts never both conclude that
 they have lost.
+
+A claim's ``key`` is its kind, project and subject. Only a claim's own host can remove it, so other hosts
+gossip statements about it: ENDED cancels the claim, and LOST replaces it after its host has left the cluster.
 """
 
 from collections.abc import Callable, Hashable, Iterable, Sequence
@@ -56,17 +59,12 @@ def aged(claim: Claim, is_due: IsDue, *, is_in_use: bool, has_contact: bool) -> 
     A provisional claim becomes a first claim after its host ``has_contact`` with the cluster for a while. The
     tenure of a claim in use rises after 4, 16, 64... seconds, so it is gossiped only a few times in its life.
     """
-    if (
-        claim.generation == PROVISIONAL
-        and has_contact
-        and is_due(("provisional", claim.key), CONFIRMED_AFTER)
-    ):
+    # A timer runs only while ``is_due`` is asked about it. Each tenure has a timer of its own.
+    is_meeting_rivals = claim.generation == PROVISIONAL and has_contact
+    if is_meeting_rivals and is_due(("provisional", claim.key), CONFIRMED_AFTER):
         claim = structs.replace(claim, generation=FIRST)
-    if (
-        is_in_use
-        and claim.tenure < MAX_TENURE
-        and is_due((claim.tenure, claim.key), 4.0 ** (claim.tenure + 1))
-    ):
+    is_ageing = is_in_use and claim.tenure < MAX_TENURE
+    if is_ageing and is_due((claim.tenure, claim.key), 4.0 ** (claim.tenure + 1)):
         claim = structs.replace(claim, tenure=claim.tenure + 1)
     return claim
 
@@ -81,7 +79,12 @@ def statement(kind: ClaimKind, about: Claim, host_name: str = "") -> Claim:
 
 
 def ending(claim: Claim, *, is_released: bool = False) -> Claim:
-    """The statement that ends a claim. It also applies if a provisional claim has become a first claim."""
+    """The statement that ends a claim.
+
+    It ends the host's claims on this subject up to the generation in ``about``. That is at least FIRST,
+    because a provisional claim may become a first claim meanwhile. ``is_released``: a user has given up the
+    data, and no other copy is known to have replaced it.
+    """
     about = Claim(host=claim.host, kind=claim.kind, project=claim.project, subject=claim.subject)
     about = structs.replace(about, generation=max(claim.generation, FIRST))
     return structs.replace(statement(ClaimKind.ENDED, about), is_released=is_released)
@@ -106,7 +109,7 @@ class Endings:
             for about, ended in self._by_key.get(claim.key, ())
             if about.host == claim.host and about.generation >= claim.generation
         )
-        return min(found, key=lambda ended: ended.is_released, default=None)
+        return min(found, key=lambda ended: ended.is_released, default=None)  # False sorts first
 
     def renewed(self, claim: Claim) -> Claim:
         """A new claim with a generation above all ended claims on its subject. Otherwise, an old statement
@@ -146,6 +149,8 @@ def volumes_of(claim: Claim) -> Sequence[Volume]:
     """
     if claim.volumes is not None:
         return claim.volumes
+    # The subject of an UNCLAIMED claim is one volume. Any other claim without ``mounts`` is taken to have one
+    # directory with an unknown target.
     keys = [claim.subject] if claim.kind is ClaimKind.UNCLAIMED else claim.mounts or [f"{claim.service}:"]
     volumes = []
     for key in keys:

@@ -41,8 +41,8 @@ CHECK_INTERVAL, RESPONSE_TIMEOUT = 20.0, 20.0
 def _log_line(error: UserError) -> str:
     """The text to log for a failed connection.
 
-    A stopped or silent engine is not shown as an error: at each boot, Docker starts after the daemon, and
-    does not respond until it has started its containers.
+    A stopped engine or a timeout (``Kind.SILENT``) is not shown as an error: at each boot, Docker starts
+    after the daemon, and does not respond until it has started its containers.
     """
     if isinstance(error, EngineStopped) or error.kind is Kind.SILENT:
         return "waiting for Docker"
@@ -70,10 +70,11 @@ class EngineWatcher:
         self._engine = engine
         self._listeners: list[Listener] = []
         self._tasks = Tasks()
-        self._last_event_time: int | None = None
+        self._last_event_time: int | None = None  # after a reconnect, Docker replays the events since then
         self._pause = FIRST_PAUSE
         self._failure: UserError | None = None
-        """Why there is no connection."""
+        """Why the last attempt or connection has ended. It is never reset, so it applies only while the
+        watcher is not ``connected``."""
         self._silence: UserError | None = None
         """The error if the engine still has our connection, but does not respond."""
         self.connected = False
@@ -95,6 +96,7 @@ class EngineWatcher:
 
     async def _follow_for_ever(self) -> None:
         while True:
+            # The first attempt is made even without a socket file, and its error becomes the ``problem``.
             has_never_failed = self._failure is None
             if has_never_failed or self._has_socket():
                 await self._try_to_follow()
@@ -112,7 +114,7 @@ class EngineWatcher:
                 for listener in self.exit_listeners:
                     listener()
             elif self._failure is None or _log_line(error) != _log_line(self._failure):
-                log.info("%s", _log_line(error))
+                log.info("%s", _log_line(error))  # once, and not for each attempt
             self._failure, self.connected = error, False
         except Exception as error:
             log_error("events of Docker are not received, and this is tried again", error)

@@ -25,6 +25,7 @@ NETWORKS = "etc/containers/networks"
 PLUGINS = ("usr/libexec/netavark", "usr/local/libexec/netavark")
 """Where the plugin is: tulle's distribution package uses the first directory, and the daemon the second."""
 
+_DEFAULT_NETWORK = "podman"  # Podman has this network even without a definition file
 _PODMAN = ("usr/bin/podman", "usr/local/bin/podman")
 _NETAVARK = (
     "usr/local/libexec/podman/netavark",
@@ -47,7 +48,9 @@ class PodmanFiles:
         self._files = files
         self._shared = shared
         self.offered: dict[str, Network] = {}
-        """The isolated networks that Podman has, by their names there."""
+        """The isolated networks whose definitions Podman had after the last ``update``, by their names there.
+        If such a file is missing, a user has removed the network. The entry then stays until
+        ``removed_by_user`` reports it."""
         self.unreadable: dict[Path, str] = {}
         """The files that the last update left as they are, each with the reason."""
         self._calls_plugins_cache: dict[tuple[Path, float], bool] = {}
@@ -55,6 +58,7 @@ class PodmanFiles:
 
     @property
     def exists(self) -> bool:
+        """Whether Podman is installed."""
         return any(map(self._files.exists, _PODMAN))
 
     @property
@@ -133,12 +137,15 @@ class PodmanFiles:
         directory = self._files.root / NETWORKS
         described, unreadable = read_networks([directory], "json")
         installed = {path.stem: description for path, description in described.items()}
-        others = {"podman", *(name for name in installed if installed[name].get("driver") != "tulle")}
+        # ``others`` and ``ours`` are the names that Podman has now, and ``wanted`` are those for tulle.
+        others = {_DEFAULT_NETWORK, *(name for name in installed if installed[name].get("driver") != "tulle")}
         ours = installed.keys() - others
         wanted = names_here(networks, self._shared, others, ours)
         for name in ours - {self._shared, *wanted}:
             self._files.change(directory / f"{name}.json", None)
-        offered_before = self.offered if ours else {}  # after `podman system reset`, all are written again
+        # If none of tulle's files is left, as after `podman system reset`, no network counts as removed by a
+        # user, so all are written again.
+        offered_before = self.offered if ours else {}
         self.unreadable = {}
         for name, network in {self._shared: SHARED, **wanted}.items():
             path = directory / f"{name}.json"
@@ -150,7 +157,7 @@ class PodmanFiles:
             is_outdated = name in ours and installed[name].get("internal", False) != network.internal
             if is_outdated or (name not in installed and not is_just_removed):
                 self._files.change(path, podman_network(name, network))
-        self.offered = {  # including those that were just removed, until ``removed_by_user`` takes them
+        self.offered = {
             name: network
             for name, network in wanted.items()
             if name in offered_before or path_exists(directory / f"{name}.json")

@@ -9,6 +9,10 @@ Netfilter cannot skip a single rule, so an exemption skips the whole rest of the
 must still get the verdict that the skipped rules would give them. So tulle copies the later drop rules, such
 as Docker's, in front of the exemption. If the skipped rules are too complex to copy, tulle adds no exemption,
 because the administrator's explicit rules take precedence.
+
+A rule's ``Place`` is its chain and position. Rules are tested with a sample ``Packet`` that has only some
+fields, and so stands for many packets. ``rule.matches`` is True if the rule matches all of them, False if it
+matches none, and None if it matches only some or the result is unknown.
 """
 
 from collections.abc import Iterable, Iterator, Sequence
@@ -32,7 +36,7 @@ from tulle.host.firewall.foreign.foreign_rules import (
     subnet_of,
 )
 
-_PASSING = Verdict.ACCEPT, Verdict.RETURN
+_ACCEPT_OR_RETURN = Verdict.ACCEPT, Verdict.RETURN
 _LATER_DROP, _EXEMPTION = f"{COMMENT_PREFIX}a later drop", f"{COMMENT_PREFIX}valid reverse path"
 
 
@@ -88,7 +92,8 @@ def exemptions(
     """Yield the place of each check that needs an exemption for a source, with the rules to insert before it.
 
     ``places`` comes from ``checks``. In each chain, only the first check that may match the source needs an
-    exemption. The list of rules is empty if no exemption is possible.
+    exemption. The list of rules is empty if no exemption is possible: the skipped rules are too complex, or
+    tulle must not edit the chain, such as one of Docker's.
     """
     if table.family not in FAMILIES_OF[source.family]:
         return
@@ -135,7 +140,8 @@ def _stand_ins(table: ForeignTable, check: Place, source: Source) -> list[Foreig
     one exception. Docker 28.0 and 28.1 drop packets from other interfaces to some ports of an address
     (`! -i docker0`; ``filterDirectAccess`` in moby's bridge driver). Such a drop is copied for all ports.
     """
-    rest, packet = table.rules(check.chain)[check.position :], source.packet(passes=True)
+    rest = table.rules(check.chain)[check.position :]
+    packet = source.packet(passes=True)  # the goal is the verdict that a valid reverse path would get
     # A copy may drop more than its original. That is harmless only if the check applies to all packets of the
     # source, because then none of them would pass without tulle's rules either.
     checks_all = any(_checks_all_packets(rule, source) for rule in rest)
@@ -143,20 +149,21 @@ def _stand_ins(table: ForeignTable, check: Place, source: Source) -> list[Foreig
     if table.family == "inet":
         scope.append(Condition(Field.FAMILY, (source.family,)))
     rules = []
-    verdict = Verdict.RETURN  # of the exemption; without a passing rule, packets reach the end of the chain
+    verdict = Verdict.RETURN  # the exemption's; it acts like the end of the chain
     for rule in rest:
         matches = rule.matches(packet)
-        if matches and rule.verdict in _PASSING:  # no packet of the source reaches a later rule
+        if matches is True and rule.verdict in _ACCEPT_OR_RETURN:  # no packet reaches a later rule
             verdict = rule.verdict
             break
-        if matches is False or rule.verdict in (*_PASSING, Verdict.LOG):  # it drops none of the packets
+        if matches is False or rule.verdict in (*_ACCEPT_OR_RETURN, Verdict.LOG):  # it drops no packet
             continue
+        # The exemption would skip a rule that may affect some packets. Copy the rule, or give up.
         destination = _destination(rule, source.subnet.version)
         if destination is None or rule.verdict is not Verdict.DROP or not checks_all:
             return []
-        is_exact = rule.matches({**packet, Field.DESTINATION: destination.values[0]})
+        drops_whole_destination = rule.matches({**packet, Field.DESTINATION: destination.values[0]})
         is_like_docker = any(each.field is Field.INCOMING and each.negated for each in rule.conditions)
-        if not (is_exact or is_like_docker):
+        if not (drops_whole_destination or is_like_docker):
             return []
         rules.append(ForeignRule((*scope, destination), Verdict.DROP, comment=_LATER_DROP))
     from_subnet = Condition(Field.SOURCE, (addresses(source.subnet),))

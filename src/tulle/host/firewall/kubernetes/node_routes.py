@@ -59,14 +59,16 @@ _BLOCKED = errno.EPERM, errno.EINVAL, errno.EACCES, errno.EHOSTUNREACH, errno.EN
 """The errors of a blocked ``sendto``, in order: a firewall, a blackhole route, a prohibit route, an
 unreachable route, and no route.
 """
+# nftables runs the chains of a hook by ascending priority. DNAT has -100, and source NAT has 100.
 _CHAINS = (
-    nft.Chain("select"),
+    nft.Chain("select"),  # decides whether a new connection takes the pod network
     nft.Chain("forwarded", "prerouting", "filter", -99),
     nft.Chain("arriving", "input", "filter", -99),
     nft.Chain("local", "output", "route", -99),
     nft.Chain("source", "postrouting", "nat", 99),
     nft.Chain("leaving", "postrouting", "filter", 300),
 )
+_EMPTY_UDP_LENGTH = 8  # the length field of a datagram without data: only its header
 _ONLINK, _UNICAST = 4, 1  # RTNH_F_ONLINK, RTN_UNICAST
 _HAS_MAC_ADDRESS = 0x02 | 0x04 | 0x08 | 0x10 | 0x80
 """The states in which a neighbour entry has a MAC address: reachable, stale, delay, probe and permanent."""
@@ -103,6 +105,7 @@ class NodeRoutes(msgspec.Struct, frozen=True):
         rtnl.send(requests)
 
     def _wanted(self) -> dict[IPv4Address, tuple[IPv4Address, str]]:
+        """The routes, in the form that ``_read`` returns."""
         return {address: (next_hop, str(self.source or "")) for address, next_hop in self.next_hops.items()}
 
 
@@ -121,9 +124,10 @@ class Selection(NamedTuple):
         """The routes and routing rules, and a sysctl that lets replies pass strict reverse-path filtering."""
         routes = NodeRoutes(_ROUTING_TABLE, self.bridge, self.next_hops)
         replies = NodeRoutes(_REPLY_TABLE, self.bridge, {node: node for node in self.nodes}, self.internal_ip)
-        return [Sysctl(_source_check(self.bridge), "1"), routes, _RULES, replies, _REPLY_RULES]
+        return [Sysctl(_src_valid_mark(self.bridge), "1"), routes, _RULES, replies, _REPLY_RULES]
 
     def without_public(self) -> Selection:
+        """The selection for the time without a daemon: the ``public`` addresses use the underlay again."""
         private = {address: self.next_hops[address] for address in self.next_hops.keys() - self.public}
         return self._replace(next_hops=private, public=set())
 
@@ -149,6 +153,11 @@ class Selection(NamedTuple):
         conntrack.forget_udp(is_misrouted)
 
     def _rules(self) -> Iterator[nft.Rule]:
+        """The table's rules, each as (chain, comment, expressions).
+
+        The decision for a connection is stored in its conntrack mark. Routing rules see only packet marks, so
+        the mark is copied to each packet before routing, and cleared when the packet leaves.
+        """
         is_routed, bridge = marks.has(marks.CONNECTION, marks.OF_HOST), self.bridge
         to_node = match(field("ip", "daddr"), "@routed")
         for chain in ("forwarded", "local"):
@@ -160,16 +169,19 @@ class Selection(NamedTuple):
             yield "select", "tunnels and the API server", [TCP_UDP, match(field("th", end), ports), ACCEPT]
         managing = [TCP_UDP, match(field("th", "dport"), any_of(_MANAGEMENT_PORTS))]
         yield "select", "management", [match(field("ip", "daddr"), "@public"), *managing, ACCEPT]
+        # A first packet from the SSH port is not a new connection, but a reply in an inbound session.
         yield "select", "sessions that conntrack has lost", [match(field("tcp", "sport"), _SSH), ACCEPT]
         yield "select", "through the pod network", [marks.give(marks.CONNECTION, marks.OF_HOST)]
         yield "source", "replies take the pod network", [is_routed, MASQUERADE]
-        # kube-proxy mistakes a node's address for a pod's, so does not masquerade it for remote backends.
+        # Another node connects to a Service here from its address on the pod network. kube-proxy mistakes
+        # that for a pod's address, so after its DNAT (``TRANSLATED``) to a remote backend, it does not
+        # masquerade the connection.
         from_node = [match(meta("iifname"), bridge), TRANSLATED, match(field("ip", "saddr"), "@nodes")]
         yield "source", "replies of backends pass this node", [*from_node, MASQUERADE]
         # Drop the empty datagrams that the function ``blocked`` sends on other nodes.
-        is_test = [match(field("udp", "dport"), _DISCARD), match(field("udp", "length"), 8)]
+        is_test = [match(field("udp", "dport"), _DISCARD), match(field("udp", "length"), _EMPTY_UDP_LENGTH)]
         yield "arriving", "tests of other nodes", [*is_test, match(field("ip", "saddr"), "@nodes"), DROP]
-        # Without tulle's route, a marked packet would leave unencrypted.
+        # Without tulle's route, the outbound packets of a marked connection would leave unencrypted.
         in_clear = [*marks.SENT_BY_HOST, match(meta("oifname"), bridge, "!=")]
         yield "leaving", "the route is gone", [*in_clear, DROP]
         yield "leaving", "no mark for tunnels", [is_routed, marks.give(marks.PACKET, 0)]
@@ -221,8 +233,8 @@ def link_of_neighbour(address: IPv4Address) -> str:
 
 def remove(bridge: str) -> None:
     """Remove the nftables table, the routing rules and the routes, and reset the sysctl."""
-    if NODES.exists() and sysctl.read(_source_check(bridge)) is not None:
-        sysctl.write({_source_check(bridge): "0"})
+    if NODES.exists() and sysctl.read(_src_valid_mark(bridge)) is not None:
+        sysctl.write({_src_valid_mark(bridge): "0"})
     NODES.remove()
     with Rtnl() as rtnl:
         for rules, table in ((_RULES, _ROUTING_TABLE), (_REPLY_RULES, _REPLY_TABLE)):
@@ -230,12 +242,13 @@ def remove(bridge: str) -> None:
             NodeRoutes(table, bridge, {}).restore(rtnl)
 
 
-def _source_check(bridge: str) -> str:
+def _src_valid_mark(bridge: str) -> str:
+    """The name of the sysctl that makes the bridge's reverse-path filter use the packet's mark."""
     return f"ipv4/conf/{bridge}/src_valid_mark"
 
 
 def _read(rtnl: Rtnl, table: int) -> dict[IPv4Address, tuple[IPv4Address, str]]:
-    """The next hop and the source address for each destination."""
+    """For each destination in a routing table: its next hop, and its preferred source address or ""."""
     return {
         IPv4Address(route.destination): (
             IPv4Address(route.gateway),

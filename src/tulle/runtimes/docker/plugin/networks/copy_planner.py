@@ -1,6 +1,7 @@
 """Gathers the facts from which the pure ``network_plan`` decides which copies an engine gets or loses.
 
-Each copy gets a ``State``. In three states, further facts decide whether the copy stays:
+Each copy gets a ``State``. The plan keeps a ``CURRENT`` copy, removes an ``OUTDATED`` one, and keeps a
+``MISNAMED`` one only for its containers. In three states, further facts decide whether the copy stays:
 
 - ``MAY_COLLIDE``: the copy works, but uses Docker's IPAM driver. It is replaced unless it is *pinned*: a
   container refers to it by its Docker ID, and would not start on a new copy.
@@ -67,7 +68,7 @@ class CopyPlanner:
         """
         channel = self._networks.channel  # the gossiped table of networks; ``live`` lacks the removed ones
         copies = [self._compare(record, listed[docker_id]) for docker_id, record in records.items()]
-        # Only now, because ``_compare`` needs the value from the previous plan.
+        # Update this only after ``_compare``, which needs the value from the previous plan.
         self._orphaned_before = {copy.docker_id for copy in copies if copy.network_id not in channel.live}
         containers = await self._engine.containers() if network_plan.depends_on_containers(copies) else []
         names = {network.name for network in listed.values()}
@@ -77,16 +78,19 @@ class CopyPlanner:
             msgspec.structs.replace(copy, state=State.CURRENT) if self._stays(copy, with_containers) else copy
             for copy in copies
         ]
+        # Several networks can have one name. Only the network to which the name refers gets a new copy.
         cluster = {network.name: network for network in self._networks.all() if channel.owns_name(network)}
         # A copy is spared while a container is about to start on it, but not a copy that is new in this pass:
         # Docker would give its first container an address that may be in use on another host.
         starting = self._starting(containers, listed).intersection(listed_before)
-        return network_plan.plan(copies, cluster, with_containers, self._records.removed_here, starting)
+        removed_here = self._records.removed_here  # a user has removed these networks from this engine only
+        return network_plan.plan(copies, cluster, with_containers, removed_here, starting)
 
     def _stays(self, copy: Copy, with_containers: set[str]) -> bool:
         """Whether a copy with Docker's IPAM driver must be kept for now: see the module's docstring."""
-        if copy.docker_id in self.pinned:  # only REPLACEABLE copies get pinned
+        if copy.docker_id in self.pinned:  # only MAY_COLLIDE and MAY_SWAP copies get pinned
             return True
+        # ``with_containers`` counts stopped containers too, and ``used`` only running ones.
         has_only_stopped = copy.docker_id in with_containers and not self._networks.used(copy.network_id)
         return copy.state is State.MAY_SWAP and not has_only_stopped
 
@@ -107,24 +111,22 @@ class CopyPlanner:
         if is_newly_orphaned and channel.find(listed.name) is None:  # no other network has its name yet
             return Copy(record.ident, record.network_id, listed.name, State.JUST_REMOVED)
         state = self._state(record, listed.ip_ranges())
-        if (
-            network is not None
-            and state is State.CURRENT
-            and self._should_change_ipam(record, listed, network)
-        ):
-            state = State.MAY_SWAP
         if network is None or state is not State.CURRENT:
             return Copy(record.ident, record.network_id, listed.name, state)
+        if self._should_change_ipam(record, listed, network):
+            return Copy(record.ident, record.network_id, listed.name, State.MAY_SWAP)
         has_right_name = listed.name == self._copies.name_of(network)
         state = State.CURRENT if has_right_name else State.MISNAMED
         return Copy(record.ident, network.id, network.name, state)
 
     def _should_change_ipam(self, record: NetworkRecord, listed: ListedNetwork, network: Network) -> bool:
+        """Whether a copy has Docker's IPAM driver, may get tulle's, and other hosts need its network."""
         if record.own_ipam or keeps_dockers_ipam(listed, network):
             return False
         return self._networks.channel.needs.is_needed_elsewhere(network)
 
     def _state(self, record: NetworkRecord, ip_ranges: Sequence[IPv4Network]) -> State:
+        """CURRENT, OUTDATED or MAY_COLLIDE. ``_compare`` finds the other states."""
         return network_plan.compare(
             record,
             ip_ranges,

@@ -9,6 +9,10 @@ subnet derived from its settings, and replaces the Docker network. Its definitio
 depends on the host: equal Compose files give one network on both sides of a partition, and different files
 give different subnets. The exception is a network whose Docker ID must stay, because an API client remembers
 it (``id_keeping``): it keeps Docker's choices unconfirmed.
+
+Three objects describe one network: ``listed`` is the engine's description, ``record`` is what the driver has
+stored about it, and a ``Network`` is the cluster's definition. An ``ident`` is a Docker ID. The fields of
+``requested`` say whether the user has specified the IPv4 and the IPv6 subnet.
 """
 
 import logging
@@ -73,10 +77,10 @@ class NetworkPublisher:
         Reading them is slow, so they are cached. They are read again if the network's subnet is not one of
         Docker's defaults, because the subnet may then be from a newly configured address pool.
         """
-        if ident in self._older_than_info:
+        if ident in self._older_than_info:  # the cached settings were read after its creation
             return self.engine_info
         was_read = bool(self.engine_info.docker_root_dir)
-        if not was_read or self._records.get(ident).subnet not in DOCKER:
+        if not was_read or self._records.get(ident).subnet not in DOCKER:  # Docker's default subnets
             self.engine_info = await self._engine.info()
             self._older_than_info = self._records.idents()
         return self.engine_info
@@ -96,7 +100,8 @@ class NetworkPublisher:
         if existing is None and self._keeps_id(listed):
             network = self._create(listed, requested, generation=0)
         elif existing is None:  # an unreachable host may still have an equal, removed network: restore that
-            # The prefix lengths that are acceptable if the user has not chosen a subnet.
+            # If the user has not chosen a subnet, the removed network may have another one. Its prefix
+            # length must then be the one that Docker has chosen now, or the one that tulle chooses.
             automatic_lengths = () if requested.ipv4 else (wanted.range.prefixlen, PREFIX)
             former = self._networks.bring_back(wanted, automatic_lengths, listed.id)
             network = former or self._create(listed, requested, generation=0)
@@ -111,7 +116,7 @@ class NetworkPublisher:
             network = existing
         self._records.set_removed_here(network.id, removed=False)
         self._records.add(self._links.linked(record, network))
-        self._networks.end_reuse(record.subnet)
+        self._networks.end_reuse(record.subnet)  # if Docker was allowed to choose this subnet again
         return network
 
     def publish_lost(self, listed: ListedNetwork) -> None:
@@ -130,6 +135,7 @@ class NetworkPublisher:
         in_shared_range = self._ipam.covers(record.subnet)  # its subnet is in the cluster's address range
         wanted = definition(listed, record, self._networks.own_name, in_shared_range)
         if wanted.ip_range is not None and not in_shared_range:
+            # With this label, tulle allocates only from the ``--ip-range``, and not from the whole subnet.
             wanted = msgspec.structs.replace(wanted, labels={**wanted.labels, ALLOCATES_IN_RANGE: "true"})
         wanted = wanted.with_ipv6_default(self._networks.ipv6_by_default)
         return msgspec.structs.replace(wanted, generation=generation)
@@ -148,8 +154,9 @@ class NetworkPublisher:
         record = self._records.get(listed.id)
         wanted = self._definition(listed, record, generation)
         if not requested.ipv6 and can_divide(wanted) and not self._keeps_id(listed):
-            # Drop an IPv6 subnet that Docker has chosen. After the replacement, Docker takes that subnet for
-            # free, and would give it to the next bridge too.
+            # tulle's allocator can take over (``can_divide``), so the Docker network may be replaced. Drop an
+            # IPv6 subnet that Docker has chosen: after the replacement, Docker would consider that subnet
+            # unused, and give it to the next bridge too.
             wanted = self._definition(listed.without_ipv6_subnet(), record, generation)
         is_movable = not requested.ipv4 and not wanted.gateway
         must_move = is_movable and self._must_move(wanted.range, wanted.name, needs_id=self._keeps_id(listed))
@@ -167,7 +174,8 @@ class NetworkPublisher:
             return self._networks.create(msgspec.structs.replace(wanted, labels=labels))
         if not requested.ipv6:  # form 3; it always drops an IPv6 subnet that Docker has chosen
             wanted = self._definition(listed.without_ipv6_subnet(), record, generation)
-        # A transient network keeps its ``engine``, because it must end with that host.
+        # A transient network, which an ephemeral host creates, keeps its ``engine``, because it must
+        # end with that host.
         if not self._networks.would_be_transient(wanted):
             wanted = msgspec.structs.replace(wanted, engine="")
         if is_movable:
@@ -177,8 +185,12 @@ class NetworkPublisher:
         return self._networks.create(wanted)
 
     def _must_move(self, subnet: IPv4Network, name: str = "", needs_id: bool = False) -> bool:
-        """Whether Docker has chosen a subnet that another network has, or one that tulle leaves to the hosts'
-        own bridge networks. A network that ``needs_id`` (its Docker ID) may borrow the latter."""
+        """Whether the network ``name`` must give up the subnet that Docker has chosen. There are two reasons:
+
+        - Another cluster network overlaps it.
+        - Docker's default subnets are scarce, and tulle leaves this one to the hosts' own bridge networks. A
+          network that ``needs_id`` (its Docker ID) may still borrow it while enough others are free.
+        """
         channel = self._networks.channel
         others = (other for other in channel.live.values() if other.name != name)
         is_taken = any(other.range.overlaps(subnet) for other in others)

@@ -19,6 +19,7 @@ GENERIC = "com.docker.network.generic"
 INTERNAL = "com.docker.network.internal"
 GATEWAY = "com.docker.network.gateway"
 ADDRESS_KIND = "RequestAddressType"
+"""An option of an address request. Its value is ``GATEWAY`` if the address is for the network's gateway."""
 PORTS = "com.docker.network.portmap"
 """The option under which the published ports of a container come when it joins."""
 ENDPOINT_NAME = "com.docker.network.endpoint.name"
@@ -117,7 +118,7 @@ class EndpointReference(msgspec.Struct, frozen=True, rename="pascal"):
 
     network_id: str = msgspec.field(name="NetworkID")
     endpoint_id: str = msgspec.field(name="EndpointID")
-    sandbox_key: str | None = ""
+    sandbox_key: str | None = ""  # in a join: the path of the container's network namespace
     options: dict[str, Any] | None = None
 
 
@@ -149,7 +150,7 @@ ipv6_subnet = _parser(IPv6Network, "an IPv6 subnet")
 
 
 def bound_ports(bindings: list[dict[str, Any]]) -> PortRanges:
-    """The container's side of the option ``PORTS``."""
+    """The container ports in the value of the option ``PORTS``, such as 80/tcp for ``-p 8080:80``."""
     protocols = {6: "tcp", 17: "udp", 132: "sctp"}
     known = (binding for binding in bindings if binding["Proto"] in protocols)
     return port_ranges((protocols[binding["Proto"]], binding["Port"]) for binding in known)
