@@ -121,6 +121,23 @@ def test_a_data_store_whose_directory_has_files_on_several_hosts_is_left_out(
     assert ("tulle project claim shop db" in result.services[0].reason) == (not expected)
 
 
+@pytest.mark.parametrize(("with_rows", "expected"), [(H1, ""), (H3, "h3")])
+def test_a_data_stores_files_outrank_other_directories(with_rows: PeerName, expected: str) -> None:
+    """h2 has only backups, and would start without the rows. h1 lacks the backups, so a user decides."""
+
+    def directory(path: str, has_files: bool = False) -> Mount:
+        volume = Volume(storage=Storage.DIRECTORY, key=path, shown=path)
+        return Mount(volume=volume, access=Access.WRITES, source=path, has_files=has_files)
+
+    rows, backups = directory("rows", has_files=with_rows == H1), directory("backups")
+    db = Service(name="db", mounts=(rows, backups), store_directories=frozenset({"rows"}))
+    notices = [
+        claim(host, Service(name="db", mounts=(mount,)), ClaimKind.UNCLAIMED)
+        for host, mount in ((with_rows, rows), (H2, backups))
+    ]
+    assert hosts_of(plan(H1, [db], notices)) == {"db": expected}
+
+
 def test_lost_and_outdated_data_is_left_out() -> None:
     lost = statement(ClaimKind.LOST, claim(PeerName(99), DB), "h9")
     for known, reason in (

@@ -231,7 +231,9 @@ class _Planner:
             facts = f"{' and '.join(self._names(data_hosts))} have files in its volumes"
             return self._undecided(facts, writer)
         # Users copy directories to each host, so files in a directory decide only if it is empty here.
-        hosts = volume_hosts or self._with_files(mount for mount in written if not mount.has_files)
+        # ``_without_owner`` uses a data store's files on this host, unless they are outdated.
+        other_hosts = self._with_files(mount for mount in written if not mount.has_files)
+        hosts = volume_hosts or (store_hosts - {self._me} if store_hosts else other_hosts)
         if not hosts:
             return None
         return _Decision({min(hosts, key=self._order)}, Rule.DATA, "has files in its volumes")
