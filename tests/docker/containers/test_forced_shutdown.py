@@ -8,8 +8,8 @@ from lab.engines import Engine
 
 @pytest.mark.parametrize(
     ("network", "options"),
-    [("shop", []), ("tulle", ["--ip", "10.32.9.9", "--mac-address", "02:00:00:00:09:09"])],
-    ids=["dockers-ipam", "static"],
+    [("shop", []), ("blog", []), ("tulle", ["--ip", "10.32.9.9", "--mac-address", "02:00:00:00:09:09"])],
+    ids=["dockers-ipam", "tulles-ipam", "static"],
 )
 def test_a_container_returns_despite_its_former_endpoint(
     joined: list[Engine], network: str, options: list[str]
@@ -17,7 +17,8 @@ def test_a_container_returns_despite_its_former_endpoint(
     one, two = joined
     server, client = f"db-{network}", f"web-{network}"
     if network != "tulle":
-        one.docker("network", "create", "--driver", "tulle", network)
+        keep_id = ["-o", "com.docker.network.tulle.keep-id=true"] if network == "shop" else []
+        one.docker("network", "create", "--driver", "tulle", *keep_id, network)
         two.wait_network(network)
     one.run(server, options=["--network", network, "--restart", "always", *options])
     two.run(client, options=["--network", network])
@@ -34,8 +35,12 @@ def test_a_container_returns_despite_its_former_endpoint(
     one.start()
     state = one.inspect(server)["State"]
     assert state["Running"], state["Error"]
-    assert former["IPAddress"] in wait_until(lambda: two.inside(client, "ping", "-c", "1", "-W", "1", server))
-    assert one.inside(server, "cat", "/sys/class/net/eth0/address") == former["MacAddress"]
+    current = one.inspect(server)["NetworkSettings"]["Networks"][network]
+    # Before Docker 29, tulle's IPAM driver may not know who asks, and then chooses a new address.
+    expected = current if network == "blog" else former
+    ping = "ping", "-c", "1", "-W", "1", server
+    assert expected["IPAddress"] in wait_until(lambda: two.inside(client, *ping))
+    assert one.inside(server, "cat", "/sys/class/net/eth0/address") == expected["MacAddress"]
     assert f"finds the name {client}" in one.host.tulle("trace", server, client)
 
     one.call_driver("NetworkDriver.DeleteEndpoint", **endpoint)  # as the garbage collection does later
