@@ -107,10 +107,10 @@ def _update_record(
     containers.files.update(ident)  # corrects its resolv.conf if our DNS server has moved or is off
     held = containers.addresses.held_by(ident)
     held_on_interface = tuple(address for address in endpoint.addresses if address in held)
-    endpoint_addresses = held_on_interface or endpoint.addresses
-    if endpoint_addresses != endpoint.addresses:
+    kept = held_on_interface or endpoint.addresses
+    if kept != endpoint.addresses:
         # The container has added the others itself. They stay on its interface, but not in the ``Endpoint``.
-        containers.veths.put(replace(endpoint, addresses=endpoint_addresses))
+        containers.veths.put(replace(endpoint, addresses=kept))
     if endpoint.lacks_network:
         return
     record = containers.attachments.get(ident, endpoint.network)
@@ -120,14 +120,14 @@ def _update_record(
     if record is None or is_of_previous_container:
         record = Attachment.of(endpoint)
     held_in_record = [address for address in record.addresses if address in held]
-    wanted = dict.fromkeys([*held_in_record, *endpoint_addresses])
+    wanted = dict.fromkeys([*held_in_record, *kept])
     containers.attachments.put(structs.replace(record, addresses=tuple(wanted), container=endpoint.container))
-    if len(wanted) > len(endpoint_addresses):  # the interface lacks some of its addresses
+    if len(wanted) > len(kept):  # the interface lacks some of its addresses
         containers.unreconciled.add(ident)
     name = _name_to_restore(containers, ident, names_lost, names_were_off)
     if name is not None:
         named = structs.replace(record, names=(name,))
-        containers.register_names(named, endpoint.network, hostname=None, addresses=endpoint_addresses)
+        containers.register_names(named, endpoint.network, hostname=None, addresses=kept)
 
 
 def _name_to_restore(
