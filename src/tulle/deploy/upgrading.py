@@ -1,4 +1,11 @@
-"""Brings one host to the version of a package, and waits until it is connected again."""
+"""Brings one host to the version of a package, and waits until it is connected again.
+
+A ``Survey`` describes the host before the upgrade. Its ``version`` is the installed package's, which may
+differ from the running daemon's. Its ``report`` is the output of `tulle report`; None if no daemon responds.
+
+``shell.run`` runs a script on the host, with the shell functions of ``on_host.sh``, such as
+``install_package``. It raises Failed, or Lost if the connection breaks.
+"""
 
 import json
 import shlex
@@ -48,7 +55,7 @@ def upgrade(
     if host.report is None and (keeps_newer or host.version == package.version):
         raise UserError(f"its daemon does not start with version {host.version}; see `tulle logs` there")
     if host.version == package.version:
-        running = host.report["Version"] if host.report else host.version
+        running = _running_version(host)
         # Compare only major, minor and patch.
         if version_numbers(running)[:3] < version_numbers(host.version)[:3]:
             raise UserError(
@@ -57,14 +64,14 @@ def upgrade(
         return Outcome("", modified=False)
     if keeps_newer:
         return Outcome(f"it has the newer version {host.version}", modified=False)
-    with workplace(shell) as place:
+    with workplace(shell) as place:  # a temporary directory on the host
         report_step(f"receives version {package.version}")
         shell.put(package.file(), f"{place}/new.{package.format}")
         wait_for_dpkg(shell, report_step)
         # Keep the installed package for a rollback, but only if its daemon runs. Otherwise it would replace
         # the kept package of the last version that worked.
         keep = f"keep_package {KEPT} {shlex.quote(package.path.name)}"
-        kept = shell.run(keep).strip() if host.report else ""
+        kept = shell.run(keep).strip() if host.report else ""  # its path; "" if none was kept
         report_step("installs it, and connects again")
         try:
             notes = shell.run(f"install_package {place}/new.{package.format}")
@@ -83,7 +90,7 @@ def upgrade(
 
 def package_for(host: Survey, package: Package) -> Package:
     """The package of this version that fits a host. Raises UserError if the host cannot be upgraded to it."""
-    # ``report`` is None while no daemon responds. A failing service is upgraded, which may repair it.
+    # A failing service is upgraded even though no daemon responds, because that may repair it.
     if host.report is None and not host.is_failing:
         if host.has_daemon:
             raise UserError("the daemon runs in a container there; run it again with the new image")
@@ -94,9 +101,15 @@ def package_for(host: Survey, package: Package) -> Package:
     return package
 
 
+def _running_version(host: Survey) -> str:
+    """The version of the host's daemon; without a daemon, that of the installed package."""
+    version: str = host.report["Version"] if host.report else host.version
+    return version
+
+
 def _refuse_skipping(host: Survey, package: Package) -> None:
-    """Raise UserError if the host would skip the previous release, in either direction."""
-    running = host.report["Version"] if host.report else host.version
+    """Raise UserError if the host would skip the previous release (``OLDEST_PEER``), in either direction."""
+    running = _running_version(host)
     older, newer = sorted([running, package.version], key=release_of)
     if is_too_old(older) and release_of(newer) > OLDEST_PEER:
         raise UserError(
@@ -109,7 +122,7 @@ def wait_for_dpkg(
     shell: Shell, report_step: ReportStep, check_cancelled: Callable[[], None] = lambda: None
 ) -> None:
     """Wait for dpkg's lock. The installation does that too, but silently, and cannot be interrupted."""
-    probe = "! is_dpkg_busy || echo busy"
+    probe = "! is_dpkg_busy || echo busy"  # waits for the lock for 2 s, so the loop needs no pause
     if "busy" not in shell.run(probe):
         return
     report_step("waits until apt or dpkg has finished there")

@@ -29,9 +29,11 @@ __all__ = ["MembersChannel", "ThisHost"]
 
 
 class MembersChannel:
-    """Gossips this host's replica of the statements, and publishes its description.
+    """Gossips this host's replica of the statements, and publishes its *description*: the statement of the
+    kind HOST, in which a host describes itself.
 
-    ``records`` were saved by earlier runs.
+    ``records`` were saved by earlier runs, each as its kind, key and value. The code calls a join token an
+    invitation. *Seniority* is the order in which the members joined, which decides disputes between them.
     """
 
     name = "tulle-members"
@@ -83,7 +85,7 @@ class MembersChannel:
     def published(self, peer: PeerName, purpose: str) -> bytes | None:
         """The value that the member with this peer ID has published; None if there is none."""
         key = self.view.keys.get(peer, b"")
-        host = self.view.descriptions.get(key)
+        host = self.view.descriptions.get(key)  # these two tables have only the permanent hosts
         if (ephemeral := self.view.ephemeral.get(peer)) is not None and not ephemeral.lease.ended:
             host = ephemeral.description
         return None if host is None else host.values.get(purpose)
@@ -114,8 +116,8 @@ class MembersChannel:
         store.now = now
         if store.view is not self._reported or now.wall >= store.clean_at:
             store.learn()  # record when new hosts have joined
-            if self.gatekeeper.token is not None:
-                self.gatekeeper.token.record_use()
+            if self.gatekeeper.token is not None:  # this host's own join token
+                self.gatekeeper.token.record_use()  # before ``clean``, which may drop the evidence of its use
             store.clean()  # forget obsolete statements
             self._passwords.update(now)
             self._invitations.update(now)
@@ -148,17 +150,17 @@ class MembersChannel:
         received = decode(payload)
         self._store.now = now
         fresh = self._store.receive(received)
-        if broadcast:  # only new statements are broadcast, so these join tokens were just created
+        if broadcast:  # only new statements are broadcast, so these join tokens get their full lifetime
             kinds = INVITATION, EPHEMERAL_INVITATION
             made = {statement.id for statement in received if statement.kind in kinds}
             self._invitations.just_made |= made & fresh
         own_description = StatementId(kind=HOST, signer=self.own.public, slot=b"")
         if own_description in fresh:  # another host has sent a newer description with this host's key
-            self.description.replaced()
-        return Merged(self._store.known(received), fresh)
+            self.description.replaced()  # publish less often, because that host may be a clone
+        return Merged(received=self._store.known(received), fresh=fresh)
 
     def receive(self, dialect: str, payload: bytes, src: PeerName, now: Instant) -> None:
         """Handle another member's request or response. Raises BadMessage."""
-        message = decode_request(payload)
+        message = decode_request(payload)  # each of the two receivers ignores the other's messages
         self._passwords.receive(message, src)
         self._join_times.receive(message, src)

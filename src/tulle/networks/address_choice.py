@@ -68,7 +68,8 @@ class Window(msgspec.Struct, frozen=True):
         return cls(network, ring=_nth_subnet(reserve, index, size), first=upper_half)
 
     def contains(self, address: IPv4Address) -> bool:
-        """Whether this address of the network is in the window, except at either end."""
+        """Whether this address of the network is in the window. The two ends are left out, because their
+        stand-ins would be the network address and the broadcast address of ``ring``."""
         return self.first < int(address) < self.first + self.ring.num_addresses - 1
 
     def in_ring(self, address: IPv4Address) -> IPv4Interface:
@@ -140,13 +141,17 @@ def stand_ins(
 ) -> set[IPv4Interface]:
     """Find the stand-ins among the addresses ``held`` by one container.
 
-    These are the addresses of the reserve that it holds only to represent its addresses on this network.
+    ``held`` mixes its real addresses, on any network, with the addresses of the reserve that it holds only to
+    represent them. The prefix length tells them apart: a real address has its network's, and a stand-in that
+    of the window's ``ring`` or of its piece.
     """
     held = list(held)
     window, shares = Window.of(network, allocation_range), Shares.of(network, allocation_range)
     found: set[IPv4Interface] = set()
     for address in held:
-        if address.network != network.range or address.network.subnet_of(allocation_range):
+        if address.network != network.range:  # not an address on this network
+            continue
+        if address.network.subnet_of(allocation_range):  # it is its own stand-in, and needs no other
             continue
         if window.contains(address.ip):
             found.add(window.in_ring(address.ip))

@@ -34,11 +34,11 @@ def chosen_addresses(given: Sequence[AddressSpec | str], subnet: IPv4Network | N
         for choice in given
         if choice not in ipv6
     ]
-    following = {
+    derived_ipv6 = {
         str(with_prefix(choice.interface.ip)) for choice in chosen if isinstance(choice, ManualAddress)
     }
     for text in ipv6:
-        if text.partition("/")[0] not in following:
+        if text.partition("/")[0] not in derived_ipv6:
             reason = "IPv6 addresses follow from IPv4 addresses; choose one of these"
             raise UserError(f"{text[:45]} cannot be chosen: {reason}")
     return chosen
@@ -52,8 +52,10 @@ def chosen_mac(mac: str, network: Network, following: Collection[str]) -> str | 
     default MAC address, and the MAC addresses that tulle has given to running containers.
     """
     mac = mac.lower()
-    ours = (PREFIX, SHARED_PREFIX) if network.isolated else (PREFIX,)
-    if not mac or mac in following or (_MAC.match(mac) and mac_bytes(mac)[:2] in ours):
+    # ``PREFIX`` begins the MAC addresses on isolated networks, and ``SHARED_PREFIX`` the addresses that tulle
+    # generates on the shared network. There, a user may choose such an address unless it is in ``following``.
+    ignored_prefixes = (PREFIX, SHARED_PREFIX) if network.isolated else (PREFIX,)
+    if not mac or mac in following or (_MAC.match(mac) and mac_bytes(mac)[:2] in ignored_prefixes):
         return None
     if network.isolated:
         raise UserError(

@@ -38,6 +38,7 @@ class _Record(NamedTuple):
 
     @property
     def order(self) -> tuple[int, tuple[StartingPod, ...]]:
+        """Of two records, ``PeerRecords`` keeps the greater: by version, and then by pods."""
         return self
 
 
@@ -58,7 +59,7 @@ class StartingPods(PeerRecords[_Record]):
     def announce(self, pods: Iterable[StartingPod], now: Instant) -> None:
         """Replace the pods of this node."""
         self._own = _Record(version=1, pods=tuple(sorted(pods)[:MAX_PODS]))
-        self._announce(now)  # gossips ``_own`` with the next version, if the pods have changed
+        self._announce(now)  # if the pods have changed, gossips them with the next version instead of 1
 
     def of_others(self) -> dict[PeerName, tuple[StartingPod, ...]]:
         return {peer: record.pods for peer, record in self._records.items() if peer != self._me}
@@ -67,6 +68,7 @@ class StartingPods(PeerRecords[_Record]):
         return bytes([_FORMAT]) + msgspec.msgpack.encode([(peer, *records[peer]) for peer in sorted(records)])
 
     def _decode(self, payload: bytes) -> Mapping[PeerName, _Record] | None:
+        """None for a later release's format, which is ignored. Raises BadMessage."""
         if payload and payload[0] != _FORMAT:
             return None
         try:

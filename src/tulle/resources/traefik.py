@@ -7,6 +7,9 @@ An *object* is a router, a service or a middleware, and its *kind* says which of
 use one name for different objects. To detect that, each object has a *meaning*, such as a router's rule. Only
 objects whose meanings agree keep a common name (``_Names``).
 
+A variable ``kinds`` has the objects of one protocol, by kind and name. For example, the label
+``traefik.http.routers.web.rule=R`` adds ``{"routers": {"web": {"rule": "R"}}}`` to the ``kinds`` of "http".
+
 A *new option* is an option that tulle does not know, but a later Traefik may (``traefik_options``).
 """
 
@@ -100,7 +103,6 @@ class _Section(NamedTuple):
     """The name and the labels, which replicas share. The name alone can be equal on two hosts by chance."""
     protocol: str
     kinds: Options
-    """The options of its objects, by kind and name."""
 
     @property
     def project(self) -> str:
@@ -126,7 +128,8 @@ def configuration(
 
     A container with a wrong label is left out completely: without that label, a router might be open to all.
 
-    ``serving`` takes the addresses of one service, and returns the addresses that get new connections.
+    ``serving`` takes the addresses of one service, and returns the addresses that get new connections. By
+    default, all do.
     """
     config: Options = {}
     ordered = sorted(containers, key=lambda replica: (replica.name, replica.address))
@@ -143,7 +146,7 @@ def configuration(
                 _add_middlewares(known, options)
                 if conflicts is not None:
                     conflicts.add(name)
-            if "loadbalancer" in options:
+            if "loadbalancer" in options:  # a service, whose labels describe only this container's ``server``
                 server = _server(protocol, container, options["loadbalancer"].pop("server", {}))
                 servers.setdefault(_Key(protocol, kind, name), {})[container.address] = server
     # 2. Give each service its servers.
@@ -213,7 +216,11 @@ class _Names:
 
     def _choose(self, key: _Key, container: str, meaning: set[str]) -> str:
         """The final name of an object: an earlier object's name if one meaning contains the other, and
-        otherwise an unused name."""
+        otherwise an unused name.
+
+        Only a service's meaning can have several elements, one for each of its routers. So a container with
+        an additional router still shares the service.
+        """
         variants = self._meanings.setdefault(key, {})
         same = (name for name, known in variants.items() if known <= meaning or meaning <= known)
         candidates = key.name, f"{key.name}--{container}", f"{key.name}--{container}--{len(variants)}"
@@ -343,6 +350,7 @@ def _parse(labels: Mapping[str, str]) -> tuple[Options, list[str]]:
 
 def _without_option(config: Options, option: NewOption) -> str:
     """Make the configuration safe without a new option, in place. Returns the consequence for the user."""
+    # For example, "http", "middlewares", "login", "basicauth". Other kinds have an option in the last place.
     protocol, kind, name, middleware_type = map(str, option.path[:4])
     if kind == "middlewares":
         middlewares = config.setdefault(protocol, {}).setdefault(kind, {})
@@ -371,7 +379,7 @@ def _nested(options: Mapping[Path, object]) -> Any:
     ``tls.domains[0].main`` becomes {"tls": {"domains": [{"main": ...}]}}, even if ``tls=true`` is set too.
     """
     if options.get(()) == OFF:  # the empty path has the value of this level itself
-        return OFF
+        return OFF  # as with ``tls=false``: Traefik ignores the options below it
     below: dict[str | int, dict[Path, object]] = {}
     spellings: dict[str, str | int] = {}  # Traefik ignores the case of names, and keeps the first spelling
     for path in sorted(filter(None, options), key=repr):  # by ``repr``, as paths mix strings and numbers
@@ -388,18 +396,25 @@ def _sections(container: Labelled) -> Iterator[_Section]:
         protocols = parse_labels(container.labels)
     except UserError:  # the container's host reports the wrong label
         return
-    own = re.sub(r"[^A-Za-z0-9]+", "-", container.name[:200]) or "-"
-    identity = repr((own, sorted(container.labels.items())))
+    traefik_name = re.sub(r"[^A-Za-z0-9]+", "-", container.name[:200]) or "-"
+    identity = repr((traefik_name, sorted(container.labels.items())))
+
+    def services_of(kinds: Options) -> Options:
+        """Its services. If it has none, this adds the default service, named after the container."""
+        services: Options = kinds.setdefault("services", {traefik_name: {"loadbalancer": {}}})
+        return services
+
     if container.port and is_enabled(container.labels):  # other containers' routers may use this service
+        # The labels ``traefik.tls.*`` are beside the protocols, but have no services.
         for protocol in [protocol for protocol in protocols if protocol != "tls"] or ["http"]:
-            protocols.setdefault(protocol, {}).setdefault("services", {own: {"loadbalancer": {}}})
+            services_of(protocols.setdefault(protocol, {}))
     for protocol, kinds in protocols.items():
         for router in kinds.get("routers", {}).values():
             if not router.get("service") and len(kinds.get("services", ())) <= 1:
-                # Its service is the container's only service, which is created if there is none.
-                (router["service"],) = kinds.setdefault("services", {own: {"loadbalancer": {}}})
+                (only_service,) = services_of(kinds)
+                router["service"] = only_service
         _change_references(kinds, partial(_without_provider, kinds))
-        yield _Section(container, own, identity, protocol, kinds)
+        yield _Section(container, traefik_name, identity, protocol, kinds)
 
 
 def _server(protocol: str, container: Labelled, server: Options) -> Options:

@@ -3,6 +3,13 @@ at an external client, a VPN client, a host, or behind an egress gateway.
 
 Each public function handles one such case, and returns the whole ``Trace`` or some of its steps. A step is
 one line of the output. ``end.step`` makes a step about one end, and ``hosts`` the steps between the hosts.
+``end.refusal`` is the step that says that the end's allow rules reject the other end; None if they admit it.
+
+A port is judged by two kinds of facts:
+
+- The ``answer`` to a probe: "open" for a reply, "closed" if it was refused, and "silent" for nothing.
+- The socket that the container's host finds (``Interface.port``): "open"; "closed" if none listens;
+  "elsewhere" if it listens only on other addresses; "full" if its accept queue is full; "" if unknown.
 """
 
 from collections.abc import Iterator, Mapping, Sequence
@@ -91,7 +98,7 @@ def through_port(
     udp = "/udp" in port
     at_backends = [_port_step(end, own_port, udp, ipv6=":" in client) for end, own_port in ends]
     # Hosts test the port from their own addresses, which a policy may refuse while it allows the client.
-    has_policy = any(end.interface is not None and end.interface.rules and not end.refusal for end, _ in ends)
+    has_policy = any(_admits_by_rule(end) for end, _ in ends)
     at_hosts = [_ingress(host, client, port, ingress, has_policy) for host, ingress in by_host.items()]
     dropped = [
         step
@@ -107,6 +114,11 @@ def through_port(
     steps = [Step(location=client, detail="", status="note", text=text), *at_hosts, *dropped, *at_backends]
     first_backend = next((end.location for end, _ in ends), None)
     return Trace(reached=reached, steps=steps, end=first_backend)
+
+
+def _admits_by_rule(end: End) -> bool:
+    """Whether a backend has allow rules, and these admit the client."""
+    return end.interface is not None and bool(end.interface.rules) and not end.refusal
 
 
 def _ingress(host: str, client: str, port: str, found: IngressState | str, has_policy: bool) -> Step:
@@ -125,7 +137,7 @@ def _ingress(host: str, client: str, port: str, found: IngressState | str, has_p
         text = f"cannot reply to {client}, which is in the container subnet {found.conflict}"
         return step("problem", text, "give the network of the containers another subnet")
     forwards = f"forwards to {found.containers} backend{'s' * (found.containers > 1)}"
-    if found.answer == "open" or (found.answer == "silent" and "/udp" in port):
+    if found.answer == "open" or (found.answer == "silent" and "/udp" in port):  # a UDP server need not reply
         return step("ok", forwards)
     if found.answer == "closed" and has_policy:
         return step("ok", f"{forwards}, whose policy may refuse this host")
@@ -203,7 +215,7 @@ def from_host(path: TracedPath) -> Trace:
     steps = [start.step("ok", f"reaches {scope} without `tulle daemon expose`"), *hosts(path)]
     if end.refusal is not None:
         steps.append(end.refusal)
-    elif not replies.any:
+    elif not replies.any:  # neither to the ping nor from the port, not even a refused connection
         advice = (
             f"see `tulle status` on {start}; containers on Weave Net hosts, or on hosts without eBPF,"
             " answer only after `tulle daemon expose` there"

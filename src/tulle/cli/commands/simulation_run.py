@@ -59,7 +59,7 @@ def list_scenarios() -> None:
     """Print all scenarios."""
     table = Table(box=None, padding=(0, 2, 0, 0), show_header=False)
     for scenario in SCENARIOS.values():
-        table.add_row(scenario.name, scenario.claim)
+        table.add_row(scenario.name, scenario.claim)  # the first paragraph of its docstring
     Console().print(table)
 
 
@@ -74,7 +74,8 @@ def run_scenarios(names: Sequence[str], seeds: range, report: Path | None) -> bo
             task = progress.add_task("", total=len(chosen) * len(seeds))
             for scenario, seed in product(chosen, seeds):
                 progress.update(task, description=f"{scenario.name}, seed {seed}")
-                with _mistakes_of_user(scenario.write.__code__.co_filename):
+                source_file = scenario.write.__code__.co_filename  # ``write`` is its @scenario function
+                with _mistakes_of_user(source_file):
                     outcome = run(scenario, seed)
                 tallies[scenario.name].add(outcome)
                 if outcome.failure:
@@ -94,7 +95,7 @@ def run_cluster(cluster: CustomCluster, seed: int, report: Path | None) -> bool:
     console = Console()
     scenario = cluster.scenario()
     settings, steps = planned(scenario, seed)
-    if cluster.degree:
+    if cluster.degree:  # the number of hosts to which each host connects; 0 means all
         console.print(
             f"Each of the {settings.hosts} hosts connects to {cluster.degree} others; --links 0 connects all"
             " to all."
@@ -130,7 +131,7 @@ def _named(name: str) -> list[Scenario]:
         raise UserError(f"there is no scenario {name}; `tulle simulate --list` shows what there is")
     before = set(SCENARIOS)
     with _mistakes_of_user(name):
-        runpy.run_path(name)
+        runpy.run_path(name)  # each @scenario in the file adds itself to ``SCENARIOS``
     added = [scenario for known, scenario in SCENARIOS.items() if known not in before]
     if not added:
         raise UserError(f"{name} has no @scenario(NAME) of its own; NAME must not be one of --list")
@@ -217,9 +218,11 @@ def _verdict(tally: Tally) -> str:
 
 
 def _facts(cluster: CustomCluster, outcome: Outcome, took: float) -> Rows:
+    # ``granted`` counts the successful address requests, ``local`` those that needed no message, and
+    # ``delays`` has the seconds that each took.
     delays = sorted(outcome.delays)
     local = f"{100 * outcome.local / outcome.granted:.1f} %" if outcome.granted else "none were asked for"
-    slowest = f"{delays[len(delays) * 99 // 100]:.3g} s" if delays else "-"
+    percentile_99 = f"{delays[len(delays) * 99 // 100]:.3g} s" if delays else "-"
     durations = ", ".join(f"{seconds:.2g} s" for seconds in outcome.convergence_times)
     per_host = outcome.bytes_sent / cluster.peers / outcome.seconds
     return [
@@ -228,7 +231,7 @@ def _facts(cluster: CustomCluster, outcome: Outcome, took: float) -> Rows:
         ("Time to converge: after the start, and after the last failure", durations or "-"),
         (
             "Containers started",
-            f"{outcome.granted}, {local} of them without a message, 99 % within {slowest}",
+            f"{outcome.granted}, {local} of them without a message, 99 % within {percentile_99}",
         ),
         ("Refused", "; ".join(outcome.refusals) or "none"),
         ("Sent by each host", f"{number(per_host)} bytes per second on average"),

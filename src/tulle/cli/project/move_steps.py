@@ -47,9 +47,12 @@ def container_files_refusal(files: dict[str, list[str]]) -> UserError:
 class Move:
     """One move of a service and its *group*: the services that share its data or namespaces.
 
-    The constructor and ``check`` only examine the hosts; ``run`` moves. ``ours`` is always the source's view,
-    and ``theirs`` the target's. ``check`` sets ``leaving``, the source's items and services, and
-    ``inactive``, the services that get a container on the target but do not start.
+    The constructor and ``check`` only examine the hosts; ``run`` moves. ``check`` sets ``leaving``, the
+    source's services and *items* (volumes and directories to copy), and ``inactive``, the services that get a
+    container on the target but do not start.
+
+    ``side.call(MoveHost.stop)`` runs that method on one of the two hosts. Each ``MoveHost`` remembers the
+    group and the items, so later calls do not pass them.
 
     ``show`` prints a line about the progress. ``leaves_files``: the services may move even if that leaves
     files behind that are only in their containers.
@@ -65,6 +68,8 @@ class Move:
         leaves_files: bool = False,
     ) -> None:
         self.source, self.target, self._show, self._leaves_files = source, target, show, leaves_files
+        # The group as the source (``ours``) and the target (``theirs``) see it: ``members`` are that host's
+        # containers, and ``owners`` has the peer ID of the owner of each service with data.
         ours = source.call(MoveHost.enter, project, service)
         source.name = ours.host
         theirs = target.call(MoveHost.enter, project, service)
@@ -103,7 +108,8 @@ class Move:
             )
         self._claim_command = f"tulle project claim {project} {' '.join(map(shell_word, self._claimed))}"
         self.has_moved = self._owners == {theirs.peer}
-        """Whether the target has the claim, or may have it."""
+        """Whether the target has the claim. It is set before the request to claim, which may take effect even
+        if it seems to fail."""
         if not self.has_moved:
             move_checks.check_ownership(ours.members)
         self.container_files: dict[str, list[str]] = {}
@@ -126,7 +132,7 @@ class Move:
                 " network first"
             )
         arriving = self.target.call(MoveHost.survey_target, leaving, directory)
-        # A job in a profile, such as a restore, must not run again over the copy.
+        # A job in a Compose profile, such as a restore, must not run again over the copy.
         self.inactive = [
             name
             for name, service in leaving.services.items()
@@ -140,9 +146,8 @@ class Move:
                 raise UserError(
                     f"{missing[0]} is missing on {self.target.name}; it is only read, so copy it there first"
                 )
-            ours, theirs = (side.call(MoveHost.contents, needed) for side in (self.source, self.target))
-            for path, content, copy in zip(needed, ours, theirs, strict=True):
-                if content and not copy:  # Docker creates an empty directory for a missing path
+            for path, on_source, on_target in self._contents(needed):
+                if on_source and not on_target:  # Docker creates an empty directory for a missing path
                     raise UserError(
                         f"{path} has no files on {self.target.name}; it is only read, so copy it there first"
                     )
@@ -150,16 +155,22 @@ class Move:
             self.container_files = self._new_container_files()
         return arriving.warnings
 
+    def _contents(self, paths: list[str]) -> Iterator[tuple[str, str, str]]:
+        """Each path with what the source and the target have there: a file's checksum, "files" for a
+        directory with files, and "" for anything else."""
+        on_source, on_target = (side.call(MoveHost.contents, paths) for side in (self.source, self.target))
+        return zip(paths, on_source, on_target, strict=True)
+
     def _new_container_files(self) -> dict[str, list[str]]:
+        """The files that are only in the source's containers, except the known ``container_files``."""
         return {} if self._leaves_files else self.source.call(MoveHost.container_files, self.container_files)
 
     def _compare_files(self) -> None:
         """Refuse if a writable mount that is not copied differs on the target. A single file, or a system
         directory such as /etc/letsencrypt, is not claimed, but may still be data."""
         paths = move_checks.uncopied_paths(self.leaving, self.leaving.services, read_only=False)
-        ours, theirs = (side.call(MoveHost.contents, paths) for side in (self.source, self.target))
-        for path, content, copy in zip(paths, ours, theirs, strict=True):
-            if content not in ("", copy):
+        for path, on_source, on_target in self._contents(paths):
+            if on_source and on_source != on_target:
                 raise UserError(
                     f"{path} is mounted writable, is not the same on {self.target.name}, and cannot be moved;"
                     " stop its service and copy it first, or mount it with :ro"
@@ -181,9 +192,9 @@ class Move:
         if active := [name for name in self.services if name not in self.inactive]:
             self._show(f"starting {', '.join(active)} on {self.target.name}")
         self.target.call(MoveHost.start, self.inactive)
-        self.source.call(MoveHost.stop)
+        self.source.call(MoveHost.stop)  # in case a container runs again, which `docker rm` would refuse
         self.source.call(MoveHost.remove_containers)
-        self.source.call(MoveHost.write_journal, None)
+        self.source.call(MoveHost.write_journal, None)  # deletes it
 
     def _copy(self) -> Journal | None:
         """Steps 1 and 2. None if the source's data was used meanwhile."""
@@ -234,10 +245,13 @@ class Move:
             self.has_moved = True
             if self._claimed:
                 self._show(f"moving the claim to {self.target.name}")
-            self._claim(self.target, self.source)
+            self._claim(owner=self.target, other=self.source)
 
     def _is_settled(self) -> bool:
-        """Step 4: confirm that the target has the latest data. False if the claim went back to the source."""
+        """Step 4: confirm that the target has the latest data, and mark the journal as settled.
+
+        If the source's data was used since the copy, this gives the claim back instead, and returns False.
+        """
         source, target = self.source, self.target
         if (journal := source.call(MoveHost.journal)) is None:
             raise Undecided(
@@ -254,19 +268,25 @@ class Move:
                     f" {target.name}'s, run `tulle project up` there; to keep {source.name}'s, run"
                     f" `{self._claim_command}` there"
                 )
-            self._claim(source, target)
+            self._claim(owner=source, other=target)
             self.has_moved = False
-        settled = Journal(journal.source, journal.target, is_settled=True)
-        source.call(MoveHost.write_journal, settled if self.has_moved else None)  # None deletes the journal
-        return self.has_moved
+            source.call(MoveHost.write_journal, None)  # deletes it
+            return False
+        source.call(MoveHost.write_journal, Journal(journal.source, journal.target, is_settled=True))
+        return True
 
     def _claim(self, owner: Side, other: Side) -> None:
         """Give the data to one host, and wait until the other host knows that."""
         if not self._claimed:
             return
+
+        def other_knows() -> bool:
+            owners = other.call(MoveHost.group).owners
+            return all(owners.get(service) == self._peers[owner] for service in self._claimed)
+
         owner.call(MoveHost.claim, self._claimed)
         deadline = time.monotonic() + GOSSIP_TIMEOUT
-        while set(map(other.call(MoveHost.group).owners.get, self._claimed)) != {self._peers[owner]}:
+        while not other_knows():
             if time.monotonic() > deadline:
                 raise UserError(
                     f"{other.name} has not heard that {owner.name} owns the data; see `tulle status`"

@@ -1,5 +1,12 @@
 """Reports problems with claimed data in ``tulle status``: second copies, refused services that run nowhere,
-containers with a separate copy of another host's volume, and lost or outdated data."""
+containers with a separate copy of another host's volume, and lost or outdated data.
+
+A *second copy* is a container that runs although another host owns its data, and is *cut off*: it has no DNS
+names and no connections. An ``Obstacle`` has a mount that this host must not use, and the claims against it.
+
+A container has two forms here: ``container`` is the inventory's, and ``local`` is a ``LocalContainer``, with
+its mounts. ``local.written`` are the mounts in which it keeps data.
+"""
 
 from collections.abc import Iterator
 
@@ -30,7 +37,8 @@ class ClaimStatus:
     def problems(self) -> list[Problem]:
         found = [*self._second_copies(), *self._lost(), *self._outdated()]
         for project in sorted(self._observer.projects):
-            found += self._of_containers(project) if self._ledger.of(project).claims else []
+            if self._ledger.of(project).claims:
+                found += self._of_containers(project)
         return limited(
             found, MAX_PROBLEMS, "services have this problem", "`tulle project ls` lists the owners"
         )
@@ -40,19 +48,22 @@ class ClaimStatus:
             if (obstacle := self._copies.obstacle(container)) is None:
                 continue
             project, local = project_of(container), self._observer.current(container)
-            owner = self._inventory.network_owner(container) or container
+            # For a sidecar (``network_of``), the container whose network namespace it uses is cut off.
+            main = self._inventory.network_owner(container) or container
             facts = (
                 f"{container.shown} is a second copy of the service {local.service} of {project}, whose data"
-                f" {self._place(obstacle)}, so {owner.shown if container.network_of else 'it'} has no DNS"
+                f" {self._place(obstacle)}, so {main.shown if container.network_of else 'it'} has no DNS"
                 " names and no connections"
             )
             remedy = f"run {_stop(container)} here"
             if not self._ledger.is_ephemeral:
-                claim = claim_command(project, writer_of(obstacle, local, ()))
+                service_to_claim = writer_of(obstacle, local, siblings=())
+                claim = claim_command(project, service_to_claim)
                 remedy += f"; or, if this host has the right data, run {claim}"
             yield Problem(Code.SECOND_COPY, facts, remedy, self._peers(obstacle))
 
     def _of_containers(self, project: str) -> Iterator[Problem]:
+        """The services that were refused their first start, and those that use a separate copy."""
         owners, me, containers = self._ledger.of(project), self._ledger.me, self._observer.containers(project)
         # One container stands for each service: a running one, if there is any.
         by_service = {each.service: each for each in sorted(containers, key=lambda each: each.runs)}
@@ -64,6 +75,7 @@ class ClaimStatus:
                 if obstacle is not None and self._runs_nowhere(project, local.service):
                     yield self._refused(project, local, obstacle)
             elif self._may_use_separate_copy(project, local):
+                # ``with_borrowed`` adds the anonymous volumes that it gets by Compose's ``volumes_from``.
                 foreign = owners.foreign_mounts(me, local.with_borrowed(containers))
                 obstacle = next(foreign, None) or self._shared(project, local)
                 if obstacle is not None:
@@ -79,7 +91,11 @@ class ClaimStatus:
 
     def _shared(self, project: str, local: LocalContainer) -> Obstacle | None:
         """A volume of the container that both this host and another host own. 0.16 allowed that for different
-        services or container names."""
+        services or container names.
+
+        A claim that ``is_shared`` is ignored: its service already ran on several hosts, so it does not block
+        a host with a claim of its own.
+        """
         owners, me = self._ledger.of(project), self._ledger.me
         for mount in local.written:
             others = [
@@ -100,11 +116,13 @@ class ClaimStatus:
             f" {self._place(obstacle)}"
         )
         remedy = "start it on the host with its data"
-        if not self._ledger.is_ephemeral and (writer := writer_of(obstacle, local, ())):
-            remedy += f"; or put the data here, and run {claim_command(project, writer)}"
+        if not self._ledger.is_ephemeral and (to_claim := writer_of(obstacle, local, siblings=())):
+            remedy += f"; or put the data here, and run {claim_command(project, to_claim)}"
         return Problem(Code.SERVICE_REFUSED, facts, remedy, topic=f"{project} {local.service}")
 
     def _separate(self, container: ContainerInfo, local: LocalContainer, obstacle: Obstacle) -> Problem:
+        """The problem of a separate copy. A container that only reads the copy, or runs without a tulle
+        network, should move to the data. For any other, separate data may be what the user wants."""
         facts = (
             f"{container.shown} uses a separate copy of {obstacle.mount.volume.shown}, whose data"
             f" {self._place(obstacle)}"
@@ -122,7 +140,8 @@ class ClaimStatus:
     def _lost(self) -> Iterator[Problem]:
         for project in self._ledger.projects(ClaimKind.LOST):
             owners = self._ledger.of(project)
-            for claim in filter(owners.lost.__contains__, owners.standing):
+            # The claims that are still in effect, although their hosts have left the cluster.
+            for claim in (each for each in owners.standing if each in owners.lost):
                 service = claim.service
                 yield Problem(
                     Code.DATA_LOST,
@@ -134,6 +153,7 @@ class ClaimStatus:
                 )
 
     def _outdated(self) -> Iterator[Problem]:
+        """This host's copies that have lost against another host's copy. An OUTDATED claim marks each."""
         for mark in self._channel.claims(ClaimKind.OUTDATED):
             # The owner of a service may use a separate copy of another host's volume.
             is_in_use = self._ledger.of(mark.project).is_owner(mark.host, mark.service)

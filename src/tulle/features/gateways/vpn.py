@@ -5,6 +5,9 @@ address in IPAM. When that host is no longer a member, the client loses access a
 
 A client connects to one of its VPN endpoints. The API calls these hosts ``gateways``, and this module also
 *servers*. ``vpn_servers`` chooses them, and ``vpn_presence`` configures WireGuard on them.
+
+A client's ``key`` is its public WireGuard key, from which its ``holder`` in IPAM is derived. ``added_by`` is
+a host key, and ``members.view.present`` has the host keys of the current members.
 """
 
 import asyncio
@@ -118,19 +121,20 @@ class VpnClients:
         if members is None:
             raise UserError(_NEEDS_ENCRYPTION, 409)
         members.commands.require_permanent()
-        if members.gatekeeper.problem or names is None:
-            raise UserError(
-                members.gatekeeper.problem or "this host runs without DNS: add the client on another one", 409
-            )
-        found = self._networks.get(network) if network else SHARED
-        mtu = found.mtu or self._mtu
+        if why_not_member := members.gatekeeper.problem:
+            raise UserError(why_not_member, 409)
+        if names is None:
+            raise UserError("this host runs without DNS: add the client on another one", 409)
+        its_network = self._networks.get(network) if network else SHARED
+        mtu = its_network.mtu or self._mtu
         async with self._changing:
-            self._check_new(members, name, key, found)
+            self._check_new(members, name, key, its_network)
             gateways = await self._servers.choose(members, through)
             has_ipv6 = mtu >= MIN_IPV6_MTU and await self._servers.carry_ipv6(gateways)
             try:
-                address = await self._allocate(found, holder_of(key))
-                client = Client(name, key, str(address), found.id if found.isolated else "", tuple(gateways))
+                address = await self._allocate(its_network, holder_of(key))
+                network_id = its_network.id if its_network.isolated else ""
+                client = Client(name, key, str(address), network=network_id, hosts=tuple(gateways))
                 client = client.signed(members.own)
                 self._node.settings.add(client.digest(ID_SIZE), client)
             finally:
@@ -216,7 +220,8 @@ class VpnClients:
         members = self._node.members
         if members is None or not _is_member(members) or self._changing.locked():
             return
-        former, mono = members.view.sets.known - members.view.present, now().mono
+        ever_admitted = members.view.sets.known
+        former, mono = ever_admitted - members.view.present, now().mono
         self._non_member_since = {key: self._non_member_since.get(key, mono) for key in former}
         for client in self._node.settings.of_kind(Client):
             left_at = self._non_member_since.get(client.added_by)
@@ -226,7 +231,8 @@ class VpnClients:
             elif client.added_by == members.own.public:
                 self._claim(client)
         # Release addresses only once the settings are on disk: a removal that cannot be written is undone.
-        if not self._node.settings.staged:
+        has_unsaved_changes = bool(self._node.settings.staged)
+        if not has_unsaved_changes:
             self._release_unused()
 
     def _claim(self, client: Client) -> None:
@@ -238,10 +244,11 @@ class VpnClients:
                 self._networks.addresses.adopt(network, client.holder, client.interface)
 
     def _release_unused(self) -> None:
+        """Release all addresses that this host holds for VPN clients that do not exist."""
         used = {client.holder for client in self._node.settings.of_kind(Client)}
         for holder in list(self._addresses.held()):
             if holder.startswith(CLIENT) and holder not in used:
-                self._addresses.release(holder, None)
+                self._addresses.release(holder, address=None)
 
     def reports(self) -> list[ClientReport]:
         clients = self.all()
@@ -251,15 +258,16 @@ class VpnClients:
     def _report(self, client: Client, same_named: int) -> ClientReport:
         members, network = self._node.members, self.network_of(client)
         owner = members.view.hosts.get(client.added_by) if members is not None else None
-        report = self._reports.about(client.holder)
-        current = PeerName(report.host) if report is not None and not report.problem else None
+        # A VPN endpoint gossips a report without a problem while the client is connected to it.
+        gossiped = self._reports.about(client.holder)
+        endpoint = PeerName(gossiped.host) if gossiped is not None and not gossiped.problem else None
         return ClientReport(
             name=client.name,
             address=str(client.interface.ip),
             network=client.network if network is None else network.name,
             gateways=[self._hosts.name(PeerName(host)) for host in client.hosts],
-            through=self._hosts.name(current)
-            if current is not None and self._hosts.is_reachable(current)
+            through=self._hosts.name(endpoint)
+            if endpoint is not None and self._hosts.is_reachable(endpoint)
             else "",
             added_by="" if owner is None else self._hosts.name(owner.name),
             problem=self._problem(client, same_named),
@@ -315,4 +323,5 @@ def _add_again(client: Client) -> str:
 
 
 def _keys_of_hosts(members: MembersChannel) -> set[bytes | None]:
-    return {members.published(host, PUBLISHED) for host in members.view.keys}
+    """The public WireGuard keys of the members; None for a member that has published none."""
+    return {members.published(peer_id, PUBLISHED) for peer_id in members.view.keys}

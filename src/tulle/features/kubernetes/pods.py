@@ -66,9 +66,8 @@ def restore_names(core: Core) -> None:
     for endpoint in containers.endpoints:
         record = containers.attachments.get(endpoint.container.id, endpoint.network)
         if not endpoint.container.name and record is not None and record.names:
-            containers.veths.put(
-                replace(endpoint, container=replace(endpoint.container, name=record.names[0]))
-            )
+            pod = record.names[0]  # ``Pods.connect`` stores the pod's key as its only name
+            containers.veths.put(replace(endpoint, container=replace(endpoint.container, name=pod)))
 
 
 class Pods:
@@ -107,14 +106,15 @@ class Pods:
         deleted.
         """
         core = self._core
-        self._addresses.release_leftovers()
-        if not core.addresses.held_by(EXPOSED_HOST):
+        self._addresses.release_leftovers()  # what a killed daemon held only temporarily
+        if not core.addresses.held_by(EXPOSED_HOST):  # the holder of the node's own address
             if not self._is_announced():
                 return _ANNOUNCEMENT_POLL
             subnet = core.addresses.allocator.config.default_subnet
             if self._pool() != subnet:  # ``expose`` might allocate an address that flannel uses
                 chosen = await self._addresses.choose(self._pool())
                 await core.addresses.claim(EXPOSED_HOST, IPv4Interface((chosen, subnet.prefixlen)))
+        # ``forward``: other machines may reach the pods through this node.
         own = await core.exposures.expose(ExposeRequest(forward=True))
         if core.options.has_ipv6 and interfaces.uses_ipv6(core.options.mtu):
             ipv6 = [Address(core.options.bridge, interface_with_prefix(address)) for address in own]
@@ -144,10 +144,12 @@ class Pods:
         request = replace(
             request, addresses=(str(address),), names=(request.pod,), without_dns=True, publishes=False
         )
+        # ``protecting`` puts the pod's policies in force before its block, and again once the veth is known.
         protecting = self._policies.protecting(request.pod, address) if self._policies else nullcontext()
         try:
-            with self._addresses.reserving(address):
+            with self._addresses.reserving(address):  # no other pod may choose it before ``attach`` claims it
                 async with protecting:
+                    # Policies check only new connections, so delete those of the address's previous pod.
                     await stale_connections.forget([address])
                     return await attach(request)
         except OSError as error:  # the runtime cleans up with DEL

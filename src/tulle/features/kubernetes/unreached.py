@@ -27,13 +27,14 @@ _INTERVAL = 3.0
 
 def other_ips(node: Node, own: Node) -> Iterator[str]:
     """The fallback addresses at which the node ``own`` dials ``node``."""
-    if not node.metadata.annotations.peer_address:
+    if not node.metadata.annotations.peer_address:  # a user's override of its ``peer_address``
         candidates = node.external_ips
     elif split_port(node.peer_address)[0] == split_port(own.peer_address)[0]:
         candidates = node.internal_ips  # behind one router, the annotated address needs hairpin NAT
     else:
         candidates = []  # the annotation replaces the ExternalIP
     for candidate in candidates[:2]:  # one for each IP version
+        # An ExternalIP that both nodes have, such as their NAT router's, does not identify the other node.
         if candidate not in own.external_ips and (ip := parse_ip_address(candidate)):
             yield str(ip)
 
@@ -52,6 +53,7 @@ class UnreachedNodes:
         ``status`` reports anyway.
         """
         mesh = self._runner.node.mesh
+        # ``address_of`` is where a peer was last seen, by this host or in the links of other hosts.
         reached_before = {name for peer, name in self._announced().items() if mesh.address_of(peer)}
         never_reached = sorted(self._unreached_for(REPORT_DELAY) - reached_before - self._at_own_address())
         if not never_reached:
@@ -66,8 +68,9 @@ class UnreachedNodes:
         ]
 
     def _announced(self) -> dict[PeerName, str]:
-        """The name of the Node of each daemon that has started."""
-        return registry.announced_nodes(self._nodes.registry.only or KeyValues())
+        """The name of the Node of each daemon that has started, and so has added itself to the ConfigMap."""
+        config_map = self._nodes.registry.only  # None if it is missing, or was not listed yet
+        return registry.announced_nodes(config_map or KeyValues())
 
     def _at_own_address(self) -> set[str]:
         """The Nodes with this node's address, as after a rename. Other code reports them as duplicates."""
@@ -89,4 +92,4 @@ class UnreachedNodes:
         self._unreached_since = {name: self._unreached_since.get(name, moment.mono) for name in unreached}
         fallbacks = {ip for name in self._unreached_for(DIAL_DELAY) for ip in other_ips(others[name], own)}
         self._runner.node.mesh.connector.set_alternatives({(ip, self._port) for ip in fallbacks}, moment)
-        self._runner.pump()
+        self._runner.pump()  # executes the node's events, such as the new dials

@@ -76,7 +76,9 @@ class PortFilters:
         self._rechecks = Rechecks("the allow rules for the `ports` and other networks of")
         self._locks = KeyedLock()
         self._joined: dict[str, _Hold | None] = {}
-        """The host-side veths that Docker has connected under this daemon, each with its hold, if any."""
+        """The host-side veths that Docker has connected under this daemon, each with its hold; None if it
+        needs no hold. An entry stays until its endpoint is removed, even after a filter has replaced the
+        hold."""
         self._written: dict[str, _Table] = {}
         """The last table written to each network namespace. A namespace that is missing here may still have a
         previous daemon's table."""
@@ -96,6 +98,7 @@ class PortFilters:
         endpoint = self._endpoints.at(veth)
         if endpoint is None:
             return
+        # Docker does not tell which container this is. So ``starting`` judges by all that it might be.
         if self._enforcer.starting.may_have_rules_and_other_networks():
             self._joined[veth] = _Hold(ports=None)
         elif ports and self._enforcer.starting.may_have_rules():
@@ -108,8 +111,8 @@ class PortFilters:
     async def protect(self, endpoint: Endpoint, planned: Rules | Reset | None = None) -> None:
         """Write the filter immediately, for a Podman container that starts, or for a command.
 
-        ``planned``: the command's rules, which are not stored yet. If the command then fails, ``catch_up``
-        restores the previous filter. Raises UserError.
+        ``planned``: the command's rules, which are not stored yet; ``Reset`` stands for the label's rules. If
+        the command then fails, ``catch_up`` restores the previous filter. Raises UserError.
         """
         namespace = endpoint.container.namespace
         if not namespace:
@@ -176,15 +179,16 @@ class PortFilters:
         """Whether the engine has also connected an endpoint's container to a network of another driver."""
         if (container := self._inventory.of(endpoint)) is None:
             return False
-        if container.runtime is Runtime.PODMAN:  # its interfaces are not known
-            own = (each for each in self._inventory.endpoints_of(container) if each.engine.routed)
-            return len(container.networks) > len(list(own))
+        if container.runtime is Runtime.PODMAN:  # its interfaces are not known, so count its networks
+            # ``routed``: the endpoint comes from tulle's CNI or netavark plugin, not from `container attach`.
+            on_tulle = [each for each in self._inventory.endpoints_of(container) if each.engine.routed]
+            return len(container.networks) > len(on_tulle)
         return bool(self._other_networks(container))
 
     def _other_networks(self, container: ContainerInfo) -> frozenset[str]:
         """The IDs of a Docker container's networks of other drivers."""
-        others = (each for each in container.interfaces if each.address or each.mac)
-        return frozenset(each.network_id for each in others if not self._endpoints.at(each.veth))
+        connected = (each for each in container.interfaces if each.address or each.mac)
+        return frozenset(each.network_id for each in connected if not self._endpoints.at(each.veth))
 
     def _has_rules(self, endpoint: Endpoint) -> bool:
         return self._enforcer.decision_for_ports(endpoint).access is Access.BY_RULES
@@ -195,13 +199,20 @@ class PortFilters:
         decision = self._enforcer.decision_for_ports(endpoint, planned)
         if container is None or decision.access is not Access.BY_RULES:
             return None
+        # The public ports are the bound ports that are not only on the host's loopback address.
         on_loopback = port_ranges(_numbers(container.bound_ports) - _numbers(container.public_ports))
         if not (networks := self._other_networks(container)):
             return OtherAccess(decision.rules, (), on_loopback)
-        services, is_admitted = self._project_of(endpoint).names, partial(self._admits_on_tulle, container)
-        clients = (each for each in self._inventory if each.id != container.id)
-        found = neighbours_of(container, decision.rules, networks, clients, services, is_admitted)
-        return OtherAccess(decision.rules, found, on_loopback)
+        services = self._project_of(endpoint).names
+        neighbours = neighbours_of(
+            container,
+            decision.rules,
+            networks,
+            containers=(each for each in self._inventory if each.id != container.id),
+            project_services=services,
+            is_admitted=partial(self._admits_on_tulle, container),
+        )
+        return OtherAccess(decision.rules, neighbours, on_loopback)
 
     def _admits_on_tulle(self, server: ContainerInfo, client: ContainerInfo, rule: Rule) -> bool:
         """Whether a rule admits a client on a tulle network that it shares with the server."""
@@ -209,7 +220,7 @@ class PortFilters:
         def admits(own: Endpoint, address: IPv4Address) -> bool:
             if (subnet := rule.subnet) is not None:
                 return address in subnet
-            return int(address) in self._enforcer.addresses(own, rule.who)
+            return int(address) in self._enforcer.addresses(own, name=rule.who)
 
         return any(
             admits(own, address.ip)
@@ -241,7 +252,8 @@ class PortFilters:
         async with self._locks.of(namespace := container.namespace):
             endpoints = self._endpoints.beside(container)
             if any(endpoint.veth in self._joined for endpoint in endpoints):
-                self._written.setdefault(namespace, None)  # a new namespace has no table
+                # Docker has connected it under this daemon, and a new namespace has no table.
+                self._written.setdefault(namespace, None)
             described = [
                 (endpoint, info)
                 for endpoint in endpoints
@@ -249,7 +261,7 @@ class PortFilters:
             ]
             wanted: _Table = None  # stays None if the container has no endpoints left
             if described:  # the rules are known: it gets the filter, if it has any
-                first_endpoint, first_info = described[0]
+                first_endpoint, first_info = described[0]  # all endpoints share one table
                 access = self._access_at(first_endpoint, planned)
                 veths = frozenset(endpoint.index for endpoint in endpoints)
                 wanted = _Filter(access, first_info.interfaces, veths) if access else None
@@ -257,7 +269,8 @@ class PortFilters:
                 if access and (networks := self._other_networks(first_info)):
                     self._on_networks[namespace] = container, networks
             elif endpoints:  # the rules are not known yet: it gets its hold, unless it has a table already
-                wanted = next(filter(None, (self._joined.get(endpoint.veth) for endpoint in endpoints)), None)
+                holds = (self._joined.get(endpoint.veth) for endpoint in endpoints)
+                wanted = next(filter(None, holds), None)
                 if wanted is None or self._written.get(namespace) is not None:
                     return  # the table stays as it is until the rules are known
             is_current = namespace in self._written and self._written[namespace] == wanted

@@ -55,11 +55,12 @@ class ServiceRoutes:
             replicas=replicas,
         )
         plan = place(services, cluster, set(body.named))
-        if not body.preview:
+        if not body.preview:  # remember the new services, so that `status` reports if another host starts one
             self._singles.placed(body.project, plan.services)
         return as_json(plan)
 
     async def _planned_services(self, body: PlacementBody) -> list[Service]:
+        """The services as the Compose file defines them, each with the refusal of its ports, if any."""
         services = await asyncio.to_thread(lambda: [planned_service(spec, body) for spec in body.services])
         return [
             structs.replace(service, port_refusal=self._port_refusal(planned_container(spec, body)))
@@ -75,7 +76,8 @@ class ServiceRoutes:
         if not all(container.is_described for container in containers):
             raise UserError(f"Docker has not described all containers of {project[:80]} yet; try again", 503)
         services = {container.id: existing_service(container, self._inventory) for container in containers}
-        # Each group has the names of services that must run on the same host.
+        # Each group has the names of services that must run on the same host. ``services`` has an entry for
+        # each container, so the replicas of one service may be in different groups.
         all_groups = [{one.name for one in group} for group in groups(list(services.values()))]
         moving = set[str]().union(*(group for group in all_groups if service in group))
         owners = directory.owners(project)
@@ -95,13 +97,14 @@ class ServiceRoutes:
             is_ephemeral=me.is_ephemeral,
             connected=[format_name(host.id) for host in directory.hosts() if host.connected],
             members=sorted(members, key=lambda member: member.service),
-            owners={  # reversed, so that the first claim of each service overwrites the others
+            owners={  # reversed, so that each service's claim with the highest rank is written last
                 claim.service: format_name(claim.host) for claim in reversed(directory.data_claims(project))
             },
         )
         return as_json(group)
 
     def _require(self, project: str) -> None:
+        """Raise UserError unless a project is specified, and all engines have listed their containers."""
         if not project:
             raise UserError("specify a project")
         if self._inventory.unlisted:

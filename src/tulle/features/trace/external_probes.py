@@ -54,8 +54,8 @@ class ExternalProbes:
         self._host_reaches = host_reaches  # whether this host's processes reach a container's address
         self._node, self._kernel, self._ports, self._sources = node, kernel, ports, sources
         rpc.serve(requests.INGRESS, self.ingress)
-        rpc.serve(requests.REACH, self.reach, probes.limit)
-        rpc.serve(requests.EXIT, self.exit, probes.limit)
+        rpc.serve(requests.REACH, self.reach, limit=probes.limit)  # a semaphore for concurrent calls
+        rpc.serve(requests.EXIT, self.exit, limit=probes.limit)
         rpc.serve(requests.EGRESS, self.egress)
 
     async def egress(self, _: None) -> list[Dropped]:
@@ -98,7 +98,7 @@ class ExternalProbes:
         if not opened:
             return IngressState(problem=str(covering[0].problem or covering[0].gaps or ""))
         if source is None:  # this host has no route to the client
-            return IngressState(containers=len(opened[0].service.targets))
+            return IngressState(containers=len(opened[0].service.targets), has_route=False)
         own = await asyncio.to_thread(all_addresses)
         candidates = [source, *sorted(own, key=lambda address: address.packed)]  # the likeliest comes first
         usable = [
@@ -136,7 +136,8 @@ class ExternalProbes:
         before = await self._read_counters()
         answer = await asyncio.to_thread(packets.connect, address, number, protocol == "udp", _PROBE_TIMEOUT)
         dropped = await self._dropped(Traffic.PUBLISHED, version=address.version)
-        if not dropped and (protocol, answer) == ("tcp", "silent"):  # the probe itself may have been dropped
+        # The probe itself may have been dropped. It is counted as this host's connection to a container.
+        if not dropped and (protocol, answer) == ("tcp", "silent"):
             dropped = await self._dropped(Traffic.HOST, since=before, version=address.version)
         return answer, dropped
 
@@ -160,11 +161,13 @@ class ExternalProbes:
         path, mesh, source = self._kernel.path, self._node.mesh, await self._sources.at(query.address)
         if not isinstance(source, ContainerSource) or not isinstance(path, KernelPath):
             return None
-        chosen = path.container_maps.egress.gateways.look_up(
+        gateway_short_id = path.container_maps.egress.gateways.look_up(
             Destination(network_of(source.endpoint.mac), IPv4Network(ipv4(query.other)))
         )
-        if chosen is None:
+        if gateway_short_id is None:
             return None
+        # The container's own route to ``other``: ``route`` is the interface, and ``gateway`` the next hop.
+        # Each is "" if there is none.
         inside = await source.interface(InterfaceQuery(address=query.address, other=query.other))
         if inside.route and not inside.gateway:  # the container is directly on that subnet
             return None
@@ -173,7 +176,7 @@ class ExternalProbes:
             return EgressChoice(
                 bypass=f"it is routed to {inside.gateway}" if inside.route else "it has no route"
             )
-        peer = mesh.short_ids.get(chosen)  # None if the gateway has no usable host
+        peer = mesh.short_ids.get(gateway_short_id)  # None if the gateway has no usable host
         return EgressChoice() if peer is None else EgressChoice(peer=format_name(peer))
 
 

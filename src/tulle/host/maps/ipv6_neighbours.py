@@ -24,8 +24,8 @@ class Ipv6Neighbours:
     """Writes the two maps, and converts forwarding tables between real addresses and stand-ins."""
 
     def __init__(self, addresses: Map[ShortId, Ipv6Addresses], stand_ins: Map[bytes, str]) -> None:
-        self._addresses = addresses
-        self._stand_ins = stand_ins
+        self._addresses = addresses  # the map ``ipv6_neighbours``
+        self._stand_ins = stand_ins  # the map ``ipv6_numbers``
         self._are_empty = False
         """Whether both maps are known to be empty. A previous daemon may have left entries."""
 
@@ -38,13 +38,14 @@ class Ipv6Neighbours:
             for key, value in entries.items():
                 if kernel_map.get(key) != value:
                     kernel_map.set(key, value)
-        placeholders = stand_ins(tables)
+        stand_in_of = stand_ins(tables)
 
         def translate(hop: Hop) -> Hop | None:
+            """None drops the hop: the kernel cannot use an IPv6 address that has no stand-in."""
             if ":" not in hop.remote_ip:
                 return hop
-            placeholder = placeholders.get(hop.remote_ip)
-            return None if placeholder is None else Hop(placeholder, BY_ROUTE)
+            ipv4 = stand_in_of.get(hop.remote_ip)
+            return None if ipv4 is None else Hop(ipv4, BY_ROUTE)
 
         return tables.translated(translate)
 

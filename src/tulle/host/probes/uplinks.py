@@ -40,7 +40,7 @@ def attached_subnets() -> dict[Subnet, int]:
     """The subnets in which this host has an address, with the index of the link. Blocking. Raises OSError."""
     with Rtnl() as rtnl:
         found = rtnl.dump(netlink.list_all_addresses())
-    return {
+    return {  # ``peer`` is the address itself, except on a point-to-point link, where it is the other end
         ip_network((address.peer, address.prefix_length), strict=False): address.link
         for address in found
         if address.prefix_length and address.peer
@@ -62,7 +62,7 @@ def _route(rtnl: Rtnl, subnet: Subnet, flags: int = 0) -> Route | None:
     """The route to a subnet; None without one. Routes in tulle's own tables do not count. Sends no packet."""
     for address in examples(subnet):  # an address in it; for the internet, one of each IP version
         fields = {"family": netlink.FAMILY[address.version], "dst_len": address.max_prefixlen, "flags": flags}
-        if address.version == 4:
+        if address.version == 4:  # without this flag, IPv4 reports the main table for every route
             fields["flags"] |= netlink.LOOKUP_TABLE
         route = rtnl.get(replace(netlink.find_route(address), fields=fields))
         if route is not None and route.table not in OWN_TABLES:
@@ -91,7 +91,7 @@ class NextHops:
         ``attached_subnets``.
         """
         with Rtnl() as rtnl:
-            route = _route(rtnl, self._subnet)
+            route = _route(rtnl, self._subnet)  # the link and the router that a packet would take
             entry = _route(rtnl, self._subnet, netlink.FIB_MATCH)  # the table's entry, with its prefix
             if route is None or entry is None:
                 return RouteFailure.NO_ROUTE
@@ -125,7 +125,9 @@ class NextHops:
     def _choose_witnesses(self, states: dict[str, int]) -> list[str]:
         """Choose the witnesses in a directly connected subnet. ``states`` has each neighbour's state.
 
-        A witness that has become silent stays in the list, until a reachable neighbour displaces it.
+        The order of preference is: witnesses that still have a MAC address, reachable neighbours, the other
+        witnesses, and other neighbours with a MAC address. So a witness that has become silent stays in the
+        list, until a reachable neighbour displaces it.
         """
         if self._subnet == INTERNET:  # without a router, no neighbour shows that the internet is reachable
             return []

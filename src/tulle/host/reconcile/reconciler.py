@@ -55,7 +55,7 @@ from tulle.problems import Code, Problem
 log = logging.getLogger(__name__)
 
 INTERVAL = 4.0
-"""Maximum seconds between two comparisons, so that changes without a notification are restored within 5 s."""
+"""Maximum seconds between two checks, so that changes without a notification are restored within 5 s."""
 UNANNOUNCED = frozenset({"route", "sysctl"})
 """Kinds of objects whose changes cause no notification."""
 COMPLETE_INTERVAL = 10
@@ -63,16 +63,17 @@ COMPLETE_INTERVAL = 10
 DEBOUNCE = 0.2
 """Seconds to wait after a notification, because several changes often follow each other."""
 PACE = 1.0
-"""Minimum seconds between two comparisons."""
+"""Minimum seconds between two checks."""
 _PASSES = 3
-"""The maximum number of comparisons in one check. A repair can reveal other differences: for example, a link
+"""How often one check may go through all parts. A repair can reveal other differences: for example, a link
 that was down has lost its routes.
 """
 
 KINDS = ("address", "firewall", "link", "program", "route", "rule", "sysctl")
 """The labels of the metric for repairs."""
 _KIND_OF_MESSAGE = {16: "link", 20: "address", 32: "rule", 36: "program", 44: "program"}
-"""The kind of object in a netlink message, by the first of its four types (NEW, DEL, GET, SET)."""
+"""The kind of object in a netlink message, by the first of its four types (NEW, DEL, GET, SET): RTM_NEWLINK,
+RTM_NEWADDR, RTM_NEWRULE, RTM_NEWQDISC and RTM_NEWTFILTER. The last two attach eBPF programs to a link."""
 _VERB_BITS = 0b11  # the bits of a message type that choose among these four
 _END_OF_TRANSACTION = (10 << 8) | 15
 """NFT_MSG_NEWGEN, which also names the process that made the nftables transaction."""
@@ -184,9 +185,12 @@ class Reconciler:
 
     def start(self) -> None:
         groups = (LINKS, PROGRAMS, ADDRESSES, IPV6_ADDRESSES, RULES, IPV6_RULES, SETTINGS)
-        links = Notifications(ROUTING, groups, self._kernel_changed, self._check.request, pause=LATER)
-        links.ignore_bridge_containers()
-        firewall = Notifications(NETFILTER, NFTABLES, self._firewall_changed, self._check.request)
+        # ``missed`` is called if notifications were lost. With ``pause``, they are read in batches.
+        links = Notifications(
+            ROUTING, groups, take=self._kernel_changed, missed=self._check.request, pause=LATER
+        )
+        links.ignore_bridge_containers()  # the veths of Docker's own bridges
+        firewall = Notifications(NETFILTER, NFTABLES, take=self._firewall_changed, missed=self._check.request)
         self._notifications = [links, firewall]
         self._tasks.spawn(self._check.run())
 
@@ -209,7 +213,7 @@ class Reconciler:
         if changed := await self.check(by_others=False):
             log.info("changed for this launch: %s", ", ".join(changed))
         self.repairs = before
-        self._repair_limit = RepairLimit()
+        self._repair_limit = RepairLimit()  # nor do they count towards making an object contested
 
     async def check(self, by_others: bool = True, complete: bool = True) -> list[str]:
         """Compare everything now, and repair the differences. Returns the texts of the repaired differences.
@@ -271,27 +275,27 @@ class Reconciler:
 
     async def _restore(self, found: Difference) -> bool:
         """Restore a difference. Returns False if that failed, or if its repairs are paused."""
-        now = asyncio.get_running_loop().time()
-        if not self._repair_limit.may_restore(str(found), now):
-            self._problems[str(found)] = self._contested[str(found)]
+        text, now = str(found), asyncio.get_running_loop().time()
+        if not self._repair_limit.may_restore(text, now):
+            self._problems[text] = self._contested[text]
             return False
         try:
             await found.restore()
         except Exception as error:  # not even a bug may stop the later parts
             reason = error.strerror if isinstance(error, OSError) and error.strerror else error
             self._report(
-                str(found), Problem(Code.REPAIR_FAILED, f"{found} and cannot be restored: {reason}"), error
+                text, Problem(Code.REPAIR_FAILED, f"{found} and cannot be restored: {reason}"), error
             )
             return False
         if found.expected:
             return True
         self.repairs[found.kind] += 1
         if found.kind in self._changed_by:
-            self._last_changed_by[str(found)] = self._changed_by[found.kind]
-        is_contested = self._repair_limit.restored(str(found), now)
+            self._last_changed_by[text] = self._changed_by[found.kind]
+        is_contested = self._repair_limit.restored(text, now)
         if not is_contested:
-            self._contested.pop(str(found), None)
-        elif str(found) not in self._contested:
+            self._contested.pop(text, None)
+        elif text not in self._contested:
             self._report_contested(found)
         return True
 
@@ -329,6 +333,7 @@ class Reconciler:
         log.warning("restored what %s had changed: %s", who, what)
 
     async def _reconcile(self) -> None:
+        """Run one check. ``_check`` calls this periodically, and after each ``request``."""
         is_due = next(self._check_numbers) % COMPLETE_INTERVAL == 0
         was_notified = self._check.was_requested or self._saw_routine_change
         self._saw_routine_change = False

@@ -39,7 +39,7 @@ _PORT = 6783
 HEADERS = _IP.size + _UDP.size
 """Bytes of the IP and UDP headers."""
 _PAYLOAD = PREFIX + ETHERNET + HEADERS  # the offset of the datagrams; ``PREFIX``: the TAP device's headers
-_MIN_STRIDE = 48  # a superframe with shorter datagrams is ignored
+_MIN_STRIDE = 48  # a superframe with shorter datagrams is ignored, as in ``vnet_header``
 _ETHERTYPE_AT = PREFIX + 2 * len(MAC)
 _SKIPPED = (_IP.size - 1) + 4  # the rest of the IP header, and the UDP ports
 _FIELDS = struct.Struct(f">{_ETHERTYPE_AT}x2sB{_SKIPPED}xH2x")
@@ -65,7 +65,7 @@ class RelayedDatagrams:
 
     def send(self, pieces: Sequence[Buffer], endpoint: UdpAddress, df: bool = True, local: str = "") -> int:
         """Send one datagram in a frame. Returns 0, which means success."""
-        self._send(b"".join(pieces), MAX_BYTES)
+        self._send(b"".join(pieces), length=MAX_BYTES)  # the whole payload fits, so it is not a superframe
         return 0
 
     def send_many(

@@ -40,7 +40,7 @@ MAX_FRAME = 65536 + PREFIX + ETHERNET + 8
 NEEDS_CHECKSUM = 1  # a bit in ``flags``
 TCP4, TCP6, UDP = 1, 4, 5  # values of ``gso_type``; it is 0 for an ordinary frame
 _ECN = 0x80  # a flag in ``gso_type``
-_TAP_ETHERTYPE = 0x0800
+_TAP_ETHERTYPE = 0x0800  # the TAP header always says IPv4, whatever the frame behind it contains
 HOPS = 64
 """The hop limit with which a frame leaves its host. Weave Net's frames have none, and get this value on
 arrival.

@@ -13,6 +13,9 @@ The code uses these types and terms:
   the number of hosts behind them.
 - A ``DialTarget`` is one IP address and port. It is ``busy`` while it has a dial or a connection. Its
   ``expected_peer`` is the host that is looked for there, and its ``peer`` the host believed to be there.
+  Its last ``failure`` is CLOSED if no daemon listens, REJECTED if either daemon refuses the other, HUNG if
+  the kernel accepts but the daemon sends nothing, and SILENT for a timeout or a lost connection. After a
+  permanent failure it ``gave_up``, and is not retried.
 - ``links.up`` has all links, and ``links.not_stale`` the peers whose link works.
 - The *search* dials hosts that frames no longer reach, whether or not the plan has a link to them.
 - A *fallback* is a dial outside the plan, because too few links work or they miss a host. The search paces
@@ -104,7 +107,8 @@ class TargetTable:
         return [at for at in known if is_ipv6(at[0]) != is_ipv6(address[0])]
 
     def is_overtaken(self, target: DialTarget) -> bool:
-        """Whether a connection to the same host over the other IP version was faster."""
+        """Whether a target that has just connected is not needed, because a connection to the same host over
+        the other IP version was faster."""
         links = (self.by_address[other].link for other in self.other_family_addresses(target.address))
         if self._is_preferred_to_link(target.address, target.peer):  # it should replace that connection
             return False
@@ -116,7 +120,7 @@ class TargetTable:
         The result is empty if the connection should be kept, for example because IPv4 has already had its
         chance.
         """
-        ipv4_had_chance = target.yielded_at is not None
+        ipv4_had_chance = target.yielded_at is not None  # an earlier connection was closed in its favour
         if not is_ipv6(target.address[0]) or ipv4_had_chance:
             return []
         if target.peer in self._links.not_stale:  # the operator prefers this address to the link's
@@ -129,8 +133,9 @@ class TargetTable:
         """Whether dialling is pointless: we lack the IP version, or the address is private to another
         site."""
         ip = target.address[0]
-        if is_ipv6(ip) not in self._configured.own_families and self._links.not_stale:
-            return True  # this host lacks the IP version, and other peers can relay
+        has_ip_version = is_ipv6(ip) in self._configured.own_families  # False there is IPv4, and True IPv6
+        if not has_ip_version and self._links.not_stale:
+            return True  # other peers can relay
         if ip not in self.private_elsewhere or target.has_accepted:  # accepted: it is reachable after all
             return False
         # An operator may know a route to another site's private address. So a configured address is dialled
@@ -139,7 +144,7 @@ class TargetTable:
 
     def host_responds(self, peer: PeerName) -> bool:
         """Whether a peer without a link responded to the last attempt, which shows that its host is up."""
-        alive = (DialFailure.CLOSED, DialFailure.REJECTED, DialFailure.HUNG)  # CLOSED: no daemon listens
+        alive = (DialFailure.CLOSED, DialFailure.REJECTED, DialFailure.HUNG)
         return any(
             target.peer == peer and target.failure in alive and self.is_expected(target)
             for target in self.by_address.values()
@@ -264,9 +269,11 @@ class TargetTable:
     def keep_link_preference(self, address: Address, seen: Mapping[PeerName, int]) -> None:
         """Undo the new preference of an address that was just configured, if a link already uses it.
 
-        The address gets the link's preference, so that repeating a command does not replace the link. But the
-        link may only stand in for a more preferred address of the same peer. The command then changes the
-        order of the addresses, so the address keeps its new, higher preference.
+        A newly configured address outranks all earlier ones, so repeating `tulle host connect A` would
+        replace the link to A. To avoid that, A gets the link's preference again.
+
+        The exception is a peer with a more preferred address B, whose link uses A only while B is
+        unreachable. The same command then means "prefer A to B", so A keeps its new, higher preference.
 
         ``seen``: the highest preference that each peer's links have had.
         """
@@ -326,7 +333,8 @@ class TargetTable:
         The result is False if our own plan does not need the link, but only the peer does. If we dialled the
         replacement, we would close it as idle soon afterwards.
         """
-        if link.hello is None or link.hello.preference is None:  # the peer's handshake has no preference
+        # ``hello`` is the peer's handshake message, and ``hello.name`` its peer ID.
+        if link.hello is None or link.hello.preference is None:
             return False
         if self._plan.need(link.hello.name) is Need.NONE:
             return False
@@ -335,7 +343,8 @@ class TargetTable:
     def _reached_by_inbound(self) -> dict[Address, Link]:
         """The configured addresses that need no dial, because a connection has come from their IP address.
 
-        This applies only to targets that were configured without a port.
+        This applies only to targets that were configured without a port. An inbound connection does not show
+        whether it comes from the daemon at a particular port.
         """
         inbound = {ip: link for ip, link in self._links.inbound().items() if not link.stale}
         return {

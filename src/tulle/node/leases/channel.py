@@ -5,7 +5,8 @@ runs out, the ephemeral host is fenced, and the DNS names and addresses of its c
 permanent hosts then remove the host (``Expiry``).
 
 Leases are stored as membership statements. ``members.view`` is the membership that follows from all
-statements, and is a new object after each change.
+statements, and is a new object after each change. It has two tables by peer ID: ``view.keys`` for the
+permanent hosts, and ``view.ephemeral``. Its ``coordinator`` is the permanent host that reclaims addresses.
 """
 
 from collections import deque
@@ -37,8 +38,8 @@ class Leases(OnlyUnicasts):
     """The channel "tulle-leases", which carries renewals and grants.
 
     On an ephemeral host, it runs the ``Holder``, which renews the lease. On a permanent host, it runs the
-    ``Grantor``, which responds to renewals, and the ``Expiry``. It appends to the node's ``events``, and
-    calls ``forget`` for each removed host.
+    ``Grantor``, which responds to renewals, and the ``Expiry``. Messages to send go to its
+    ``outbox``. It appends to the node's ``events``, and calls ``forget`` for each removed host.
     """
 
     name = "tulle-leases"
@@ -135,20 +136,22 @@ class Leases(OnlyUnicasts):
         The names are dropped again when such a host returns, because a host that has missed the removal may
         have reported the old names meanwhile.
         """
-        ended, returned = self._active - active, (active - self._active).intersection(self._ended)
+        ended = self._active - active
+        returned = (active - self._active).intersection(self._ended)
         self._active = active
         self._ended += sorted(ended)
         for name in sorted(ended | returned | (view.ephemeral.keys() - active)):
             self._state.names.forget_lease(name)
 
     def _forget_removed(self, view: View) -> None:
+        """Update ``removed`` with the hosts that have left ``view.ephemeral``, and call ``forget``."""
         before, self._hosts = self._hosts, view.ephemeral
         for name in sorted(before.keys() - view.ephemeral.keys() - {self._mesh.self_name}):
             if name not in view.keys:  # otherwise it is a permanent host now
                 self._events.append(Log("info", f"the ephemeral host {before[name].nickname} was removed"))
                 self.removed.add(name)
         for name in sorted(self.removed):
-            is_back = view.key_of(name) is not None
+            is_back = view.key_of(name) is not None  # as a permanent host, or with a lease that has not ended
             if not is_back:
                 self._forget(name)
             if is_back or name not in self._mesh.peers():
@@ -156,5 +159,6 @@ class Leases(OnlyUnicasts):
 
     def _is_saved(self, statement_id: StatementId | None = None) -> bool:
         """Whether this statement is on disk; None: all statements."""
-        key = None if statement_id is None else statement_record(statement_id, None).key
+        key = None if statement_id is None else statement_record(statement_id, None).key  # in the state file
+        # A new statement first waits among the events of ``members``, and then in ``write_ahead``.
         return not self._members.has_events and self._state.write_ahead.is_saved(STATEMENT, key)

@@ -35,8 +35,10 @@ class RunningEndpoint(msgspec.Struct, frozen=True, gc=False):
     """The fully qualified name of its service, or else of the container, in lower case."""
     is_ready: bool
     is_backend: bool
-    """Whether published ports consider its ``project``. If not, they treat it as having no project."""
+    """Whether its record says that a published port forwards to it; always True outside Docker and Podman.
+    If it is False, published ports treat the container as having no ``project``."""
     ports: Mapping[Port, BackendPort]
+    """The ports that its label ``tulle.publish`` asks for."""
 
     def has(self, key: Key) -> bool:
         """Whether a DNS entry belongs to this endpoint. The caller has already matched the address."""
@@ -95,7 +97,11 @@ class EndpointIndex:
 
 
 def _endpoints(record: ContainerRecord | None) -> Iterator[tuple[int, RunningEndpoint]]:
-    """The endpoints to index for a record, once for each address."""
+    """The endpoints to index for a record, once for each address.
+
+    Endpoints without DNS names cannot be live, and are left out: those without a holder, and those of a
+    *second copy*, a container whose service has its data on another host.
+    """
     if record is None or not record.runs or record.is_second_copy:
         return
     for endpoint in record.endpoints:
@@ -119,6 +125,7 @@ def _number(address: str) -> int:
 
 
 def _valid_ports(endpoint: EndpointRecord) -> Iterator[tuple[Port, BackendPort]]:
+    """The ports that pass validation. ``place`` is the service's position in the queue for the port."""
     for backend in endpoint.ports[:MAX_IN_LABEL]:
         if (port := _checked_port(backend.port, backend.target)) is not None and backend.place >= 0:
             yield port, backend
@@ -128,7 +135,7 @@ def _valid_ports(endpoint: EndpointRecord) -> Iterator[tuple[Port, BackendPort]]
 def _checked_port(text: str, target: int) -> Port | None:
     """None if another host has sent an invalid port."""
     try:
-        port = parse_ports(text)[0][0]
+        port, _ = parse_ports(text)[0]
         check_range(port.number, target, port.size)
     except UserError:
         return None

@@ -52,8 +52,10 @@ def _networks(document: dict[str, Node]) -> Iterator[NetworkDefinition]:
     for name, network in _mapping(section).items():
         fields = _mapping(network)
         labels = fields.get("labels")
+        # ``!reset`` or ``!override`` drops the earlier labels, on ``labels`` or on a level above it.
         is_tagged = any(node is not None and node.tag.startswith("!") for node in (section, network, labels))
-        yield NetworkDefinition(name, _settings(fields.get("driver_opts")), _settings(labels), is_tagged)
+        options = _settings(fields.get("driver_opts"))
+        yield NetworkDefinition(name, options, _settings(labels), replaces_labels=is_tagged)
 
 
 def _settings(node: Node | None) -> dict[str, str]:

@@ -11,7 +11,9 @@ alone does not make an endpoint stale. An endpoint stays in either of two cases:
 The mount is checked because the kernel does not report every exit. Another container that shares the
 namespace of an exited container keeps that namespace alive, and with it the veth.
 
-``kind.routed`` marks the ``Attachment`` records of the CNI and netavark plugins.
+An ``Attachment`` is the stored record of an endpoint. ``kind.routed`` marks those of the CNI and netavark
+plugins. For these, ``container.id`` stands for the network namespace, and ``runtime_id`` is Podman's ID of
+the container.
 """
 
 import asyncio
@@ -51,7 +53,7 @@ class StaleEndpoints:
             if self._podman.is_connecting(record.runtime_id):
                 retry = POLL  # waiting for its lock would delay all other starts
             elif not polled.get(record.runtime_id, State()).has_any(record.addresses):
-                namespace = record.container.id  # tulle's id; ``runtime_id`` is Podman's container id
+                namespace = record.container.id
                 async with self._containers.veths.locks.of(namespace):
                     await self._reconcile_namespace(namespace)
                     if not self._containers.attachments.of(namespace):
@@ -66,16 +68,18 @@ class StaleEndpoints:
         if not records:
             return
         try:
+            # ``listed``: the names of the container's networks; None if they are unknown.
             state, listed = await asyncio.to_thread(self._podman.read_networks, records[0])
         except READ_ERRORS as error:
             raise UserError(unreadable(error)) from error
-        unconfirmed = [record for record in records if not state.has_any(record.addresses)]
-        # If Podman has none of the addresses, the whole container may have exited.
-        if unconfirmed == records:
+        without_address = [record for record in records if not state.has_any(record.addresses)]
+        # If Podman has none of the addresses, the whole container may have exited. ``end_if_gone`` cleans up
+        # if its namespace no longer exists.
+        if without_address == records:
             has_ended = await uncancelled(self._containers.end_if_gone(namespace))
             if has_ended:
                 return
-        for record in unconfirmed:
+        for record in without_address:
             network = self._network_of(record)
             if listed is not None and network is not None and not self._is_listed(record, network, listed):
                 log.info("Podman has disconnected %s from %s", record.container.shown, self._name(network))
@@ -102,6 +106,7 @@ class StaleEndpoints:
 
     def _is_listed(self, record: Attachment, network: Network, listed: set[str]) -> bool:
         """Whether an endpoint's network is among the names that Podman has ``listed`` for the container."""
+        # The second name, such as ``shop.tulle``, is used if Podman has a local network ``shop``.
         own_names = self._name(network), second_name(self._name(network), self._shared)
         # The suffix marks an endpoint of a CNI configuration that a user has copied under another name.
         return any(

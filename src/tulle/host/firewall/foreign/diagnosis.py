@@ -3,6 +3,13 @@
 tulle never overrides an explicit rule that drops its traffic (an *obstacle*). It finds obstacles by reading
 the rules. The firewall check (``firewall_check``) also counts packets, to notice losses that the rules do not
 reveal.
+
+An *allowlist* is a set of the administrator's rules that accept only some sources or destinations, such as
+`ufw allow from PEER to any port 6783`. tulle adds no accept rule for that traffic, but reports what the list
+lacks.
+
+``main.wanted`` is the desired state of tulle's own table. Its ``routed.networks`` are the container subnets
+that have egress through this host, and ``exposed`` the host's addresses from `tulle daemon expose`.
 """
 
 import asyncio
@@ -33,8 +40,8 @@ class _Findings(msgspec.Struct, frozen=True):
 
 
 class Diagnosis:
-    """``Firewall`` calls ``update`` at each comparison. `status` and `trace` read ``problems`` and
-    ``losses``.
+    """``Firewall`` calls ``update`` in each check of the reconciler. `status` and `trace` read ``problems``
+    and ``losses``.
     """
 
     def __init__(self, main: MainTable, accept_rules: AcceptRules, own_tables: OwnTables) -> None:
@@ -78,16 +85,16 @@ class Diagnosis:
 
     async def _find_obstacles(self) -> None:
         obstacles, allowlists = self._foreign.obstacles, self._accept_rules.allowlists
-        is_gateway = bool(self._main.wanted.routed.networks)
+        has_egress = bool(self._main.wanted.routed.networks)
         # Leave out the inputs that cannot matter, so that their changes do not repeat the search.
         may_block_hosts = obstacles.has_drop_rules or (allowlists and allowlists.mesh_port)
         hosts = self._needed_hosts() if may_block_hosts else []
         has_ipv6 = obstacles.has_drop_rules and self._has_ipv6_containers()
-        inputs = obstacles, allowlists, hosts, is_gateway, has_ipv6
+        inputs = obstacles, allowlists, hosts, has_egress, has_ipv6
 
         def search() -> _Findings:
             drops = obstacles.between_containers(self._config, has_ipv6)
-            checks_egress = is_gateway and not drops
+            checks_egress = has_egress and not drops
             others = obstacles.problems(self._config, hosts, routes=checks_egress)
             unlisted = allowlists.problems(hosts) if allowlists else ()
             return _Findings(inputs, drops, [*others, *unlisted])
@@ -115,7 +122,9 @@ class Diagnosis:
         """Read the counters of the firewall check, for ``losses``. Raises OSError."""
         wanted = self._main.wanted
         exposed = sorted({exposure.address.network for exposure in wanted.exposed})
-        return await self.check.count((wanted.routed, exposed), self._foreign.fingerprint)
+        return await self.check.count(
+            networks=(wanted.routed, exposed), other_rules=self._foreign.fingerprint
+        )
 
     def losses(
         self, *traffic: Traffic, seen: Sequence[outcome.Loss] = (), versions: Collection[int] = (4, 6)
@@ -129,8 +138,9 @@ class Diagnosis:
         for path, loss in by_path.items():
             if path.traffic in traffic and path.version in versions:
                 sources = self._accept_rules.accepted().sources
-                checks = reverse_path.without_exemption(tables, sources, path.version)
-                found.append(outcome.describe(loss, tables, self._config.bridge, next(checks, "")))
+                # A likely cause: an anti-spoofing rule from which tulle could not exempt the containers.
+                rule_name = next(reverse_path.without_exemption(tables, sources, path.version), "")
+                found.append(outcome.describe(loss, tables, self._config.bridge, reverse_path_rule=rule_name))
         return list(dict.fromkeys(found))  # two paths can have the same description
 
 

@@ -136,15 +136,16 @@ def _rules(containers: list[PortAddresses], client_bridges: Sequence[str]) -> It
     entering = [match(meta("oifname"), GWBRIDGE), match(meta("iifname"), GWBRIDGE, "!="), IS_REQUEST]
     # Replies that have a mark already go to tulle's containers and need it, so they are left alone.
     leaving = [match(meta("iifname"), GWBRIDGE), IS_REPLY, marks.has(marks.PACKET, 0)]
+    # The mark tells the chain "after" which packets to restore. The mark 0 means none.
     replaced = [marks.give(marks.PACKET, marks.DOCKER_PORT), ACCEPT]
     # A rule is (chain, comment, expressions). ACCEPT only ends this chain.
     yield "before", "only published ports", [NOT_TRANSLATED, ACCEPT]
     other_bridge = match(meta("iifname"), any_of(sorted({GWBRIDGE, *client_bridges})), "!=")
     yield "before", "Docker's networks", [match(meta("iifkind"), "bridge"), other_bridge, ACCEPT]
     for veth, own, on_gwbridge in containers:
-        for address, path in ((destination, entering), (source, leaving)):
-            expressions = [match(address, str(on_gwbridge)), *path, put(address, str(own)), *replaced]
-            yield "before", f"{veth}={on_gwbridge}", expressions
+        for address, direction in ((destination, entering), (source, leaving)):
+            expressions = [match(address, str(on_gwbridge)), *direction, put(address, str(own)), *replaced]
+            yield "before", f"{veth}={on_gwbridge}", expressions  # ``gwbridge_addresses`` parses this comment
     # Conntrack still has the docker_gwbridge address, as the source of replies.
     tracked = {"ct": {"key": "ip saddr", "dir": "reply"}}
     yield "after", "other traffic", [marks.has(marks.PACKET, marks.DOCKER_PORT, "!="), ACCEPT]

@@ -62,10 +62,8 @@ def conditions(name: str, revision: int, info: bytes) -> Iterator[Condition]:
         yield reverse_path(is_valid=not info[0] & _RPFILTER_INVERT, uses_mark=bool(info[0] & _RPFILTER_MARK))
     elif name in RATE_MATCHES or (name == "recent" and _counts_connections(info)):
         yield RATE_LIMIT
-    elif (
-        name == "set" and revision > 0 and info[_IPSET_FLAGS] & _IPSET_INVERT
-    ):  # revision 0 has another layout
-        yield NOT_IN_IPSET
+    elif name == "set" and revision > 0 and info[_IPSET_FLAGS] & _IPSET_INVERT:
+        yield NOT_IN_IPSET  # `! --match-set`; revision 0 has another layout
     else:
         yield UNKNOWN
 

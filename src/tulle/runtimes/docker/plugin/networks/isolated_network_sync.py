@@ -16,6 +16,12 @@ a cluster network, and ``own_ipam`` says that it has tulle's IPAM driver. Its sc
 SHARED (a *part* of the shared network), UNPUBLISHED (just created by a user) or UNKNOWN (the record was
 lost).
 
+Between the removal and the creation of a replaced copy, a new container would fail with "network not found".
+So ``delayed_containers`` makes Docker's creation of containers wait meanwhile.
+
+Several cluster networks can have one name, of which only one ``owns_name``. The others were created twice, or
+are *superseded*: a user has changed the definition, which made a new network.
+
 Docker's ``prune`` commands also remove networks that stopped containers still need. tulle restores those.
 """
 
@@ -162,16 +168,21 @@ class IsolatedNetworkSync(NetworkSync):
             async with self._synchronizing:
                 timeout.cancel()
                 docker_waits = loop.time() < timeout.when()  # otherwise the timer has resumed Docker
-                stopped = await self.ipam_change.prepare(engine_info) if docker_waits else []
-                async with delayed_containers(engine_info) as is_delayed:
+                stopped_containers = await self.ipam_change.prepare(engine_info) if docker_waits else []
+                async with delayed_containers(engine_info) as delays_all:
                     resume_docker()
                     listed = await self.publisher.find(ident)
                     network = self.publisher.publish_listed(listed)
                     self.networks.creation_lock.release(ident)
-                    is_due = docker_waits and is_delayed and self.ipam_change.is_due_now(listed, stopped)
-                    if is_due or self.is_being_replaced(self._records.get(ident)):
+                    # Replacing is harmless if its users must first create a container, and that is delayed.
+                    is_harmless = (
+                        docker_waits
+                        and delays_all
+                        and self.ipam_change.is_due_now(listed, stopped_containers)
+                    )
+                    if is_harmless or self.is_being_replaced(self._records.get(ident)):
                         await self._replace_new(listed, network)
-                self.ipam_change.follow(engine_info, [listed])
+                self.ipam_change.follow(engine_info, [listed])  # if it was kept, it may be replaced later
         finally:
             resume_docker()
             self.networks.creation_lock.release(ident)
@@ -180,8 +191,9 @@ class IsolatedNetworkSync(NetworkSync):
     async def _replace_new(self, listed: ListedNetwork, network: Network) -> None:
         """Replace a Docker network that a user has created by a copy of its cluster network."""
         record = self._records.get(listed.id)
-        await self._records.saved()  # first, because after the removal only the definition is left
-        self._copies.local_names.discard(listed.name)
+        # Wait for the disk first: after the removal, only tulle's definition of the network is left.
+        await self._records.saved()
+        self._copies.local_names.discard(listed.name)  # otherwise the copy would be called NAME.tulle
         await self._copies.remove(record, listed.name)
         is_missing = all(copy.network_id != network.id for copy in self._records.all())
         if is_missing and network.id in self.networks.channel.live:
@@ -194,6 +206,7 @@ class IsolatedNetworkSync(NetworkSync):
         if record.scope is Scope.UNKNOWN:
             raise unknown_network(record.ident)
         too_slow = "Docker did not return the name of this network in time; try again"
+        # An UNPUBLISHED record has no ``network_id`` yet.
         network_id = record.network_id or (await within(TIMEOUT, self.publish(record.ident), too_slow)).id
         network, channel = self.networks.behind_copy(network_id), self.networks.channel
         # A network that was created twice, and has lost its name, is replaced unless containers use it.
@@ -206,6 +219,7 @@ class IsolatedNetworkSync(NetworkSync):
         return network
 
     def is_being_replaced(self, record: NetworkRecord) -> bool:
+        """Whether a copy is due for replacement, for example because it cannot keep its subnet."""
         return self._planner.needs_replacement(record)
 
     def is_own_removal(self, record: NetworkRecord) -> bool:
@@ -266,7 +280,7 @@ class IsolatedNetworkSync(NetworkSync):
             async with delay:
                 for action in actions:
                     should_retry |= await self._apply(action, records)
-            should_retry |= self.lifecycle.remove_shadowed()
+            should_retry |= self.lifecycle.remove_shadowed()  # the unused networks that lost their name
             self.ipam_change.follow(self.publisher.engine_info, self._listed.values())
         self._subnet_shortage = await subnet_shortage(self._engine, self.networks.channel.subnets)
         return should_retry
@@ -286,6 +300,7 @@ class IsolatedNetworkSync(NetworkSync):
         """The records of the engine's isolated networks, by Docker ID."""
         await self._link_records(listed)
         self._links.share_interface_names()
+        # The engine's list may be older than the latest removals.
         self._listed = {ident: listed[ident] for ident in listed if ident not in self._records.just_removed}
         records = {
             record.ident: record
@@ -334,7 +349,7 @@ class IsolatedNetworkSync(NetworkSync):
         copies = (record for record in self._records.all() if record.network_id == network.id)
         return (
             self.networks.channel.owns_name(network)
-            and network.id not in self.lifecycle.withheld()
+            and network.id not in self.lifecycle.withheld()  # a user has removed it here
             and all(copy.ident in self._listed for copy in copies)
         )
 
@@ -361,7 +376,8 @@ class IsolatedNetworkSync(NetworkSync):
             listed, network = self._listed.get(record.ident), channel.live.get(record.network_id)
             if record.own_ipam or listed is None or network is None:
                 continue
-            if channel.hosts.uses(network.id) and len(channel.hosts.users(network)) > 1:
+            has_containers_here = channel.hosts.uses(network.id)
+            if has_containers_here and len(channel.hosts.users(network)) > 1:  # and on another host
                 yield unstable_addresses(listed, network)
 
     @property

@@ -3,6 +3,8 @@
 Docker's API shows ``--subnet 172.20.0.0/16 --gateway 172.20.0.1`` exactly like its own choice. Only its
 database has the request, as JSON inside a Bolt file (``ipamV4Config`` in ``Network.MarshalJSON`` of moby 28's
 libnetwork/network.go). That format is private, so the API is the fallback.
+
+Docker chooses from its configured ``default-address-pools``, or else from its built-in subnets (``DOCKER``).
 """
 
 import logging
@@ -19,7 +21,8 @@ from tulle.runtimes.docker.plugin.networks.engine_networks import ListedNetwork
 log = logging.getLogger(__name__)
 
 DATABASE = "network/files/local-kv.db"
-# Matches the IP version and the first subnet that was requested for it; empty if Docker chose.
+# Matches the IP version and the first subnet that was requested for it; empty if Docker chose. The value
+# is JSON inside a JSON string: "ipamV4Config":"[{\"PreferredPool\":\"172.20.0.0/16\",...
 _FIRST_POOL = re.compile(rb'"ipamV([46])Config":"\[\{\\"PreferredPool\\":\\"([^\\]*)')
 
 
@@ -31,26 +34,32 @@ class Requested(NamedTuple):
 
 
 def requested_subnets(engine: Info, network: ListedNetwork) -> Requested:
-    """Without Docker's database, the IPv4 subnet is judged by its value, and an IPv6 subnet counts as the
-    user's."""
+    """Which of a network's subnets a user has specified.
+
+    Without Docker's database, the IPv4 subnet is judged by its value, and an IPv6 subnet counts as the
+    user's.
+    """
     stored = _read(Path(engine.docker_root_dir, DATABASE), network.id)
     return stored or Requested(ipv4=_differs_from_default(engine, network), ipv6=True)
 
 
 def configured_pools(engine: Info, subnet: IPv4Network) -> list[SubnetPool]:
-    """The engine's ``default-address-pools`` that have this subnet, unless Docker has it by default too."""
-    alike = (pool for pool in engine.default_address_pools or () if pool.size == subnet.prefixlen)
-    bases = (IPv4Network(pool.base, strict=False) for pool in alike if "." in pool.base)
+    """The engine's ``default-address-pools`` that have this subnet, unless Docker has it by default too.
+
+    A pool divides the range ``base`` into subnets with the prefix length ``size``.
+    """
+    same_size = (pool for pool in engine.default_address_pools or () if pool.size == subnet.prefixlen)
+    ipv4_bases = (IPv4Network(pool.base, strict=False) for pool in same_size if "." in pool.base)
     return [
         SubnetPool(base, subnet.prefixlen)
-        for base in bases
+        for base in ipv4_bases
         if subnet.subnet_of(base) and subnet not in DOCKER
     ]
 
 
 def _differs_from_default(engine: Info, network: ListedNetwork) -> bool:
-    """Whether the IPv4 subnet cannot be Docker's choice, which is from its pools, and is listed with a
-    gateway."""
+    """Whether the IPv4 subnet cannot be Docker's choice. Docker's choice is from its pools, and is listed
+    with a gateway, but without an IP range or auxiliary addresses."""
     config = network.ipv4_configs()[0]
     if not config.gateway or config.ip_range or config.auxiliary:
         return True
