@@ -31,7 +31,7 @@ VOTE_KEY = "vote"
 NAMES_KEY = "owners"
 
 RecordTuple = tuple[str, str, bytes]  # kind, key, value
-_Entry = tuple[int, int, int, int]  # token, peer, version, free
+_Entry = tuple[int, int, int, int]  # a ring entry: first address (token), owner, version, free addresses
 _Proposal = tuple[int, int, int]  # round, and the proposer's peer ID and UID
 
 
@@ -41,19 +41,21 @@ class _Held(msgspec.Struct, frozen=True):
 
 
 class _Ring(msgspec.Struct, frozen=True):
-    peer: int
+    peer: int  # this host's peer ID when it stored the ring
     start: int
-    end: int
-    seeds: list[int]
+    end: int  # exclusive
+    seeds: list[int]  # the peers among which the IPAM bootstrap divided the range
     entries: list[_Entry]
 
 
 class _StoredVote(msgspec.Struct, frozen=True):
-    uid: int
+    """This host's state as a Paxos acceptor."""
+
+    uid: int  # with which this host has voted
     promise: _Proposal
     accepted: _Proposal
-    value: list[int]
-    origin: _Proposal
+    value: list[int]  # the peer IDs in the accepted proposal
+    origin: _Proposal  # the proposal that first had ``value``
 
 
 @dataclass(slots=True)

@@ -71,10 +71,11 @@ def compute_ephemeral_hosts(
         lease = read(statement, Lease) if statement.signer in sponsors else None
         if lease is not None and PeerName(lease.name) not in permanent:
             leases[PeerName(lease.name)].append((statement.signer, lease))
-    ends = (
+    token_ends = (
         read(statement, TokenEnd) for statement in statements.of(TOKEN_END) if statement.signer in members
     )
-    revoked = {end.public for end in ends if end is not None and end.revokes}
+    # The public keys of revoked join tokens, and the host keys of single revoked ephemeral hosts.
+    revoked = {end.public for end in token_ends if end is not None and end.revokes}
     return {name: _merged(leases[name], members, revoked) for name in sorted(leases)}
 
 
@@ -88,10 +89,12 @@ def awaiting_adoption(statements: Statements, present: Set[bytes]) -> dict[bytes
     for statement in statements.of(LEASE):
         if statement.signer not in present:
             versions[statement.signer] += statement.version
+    # The modulus keeps the sum in the range of a statement's version.
     needed = {sponsor: Adoption(total % (1 << 62)) for sponsor, total in versions.items()}
-    # An adoption applies even after its signer has left. A false adoption can do no more than end leases.
+    # The ``slot`` of an adoption is the former member's key. An adoption applies even after its signer has
+    # left. A false adoption can do no more than end leases.
     adopted = {(statement.slot, read(statement, Adoption)) for statement in statements.of(ADOPTION)}
-    return dict(needed.items() - adopted)  # both are pairs of a former member and an ``Adoption``
+    return dict(needed.items() - adopted)
 
 
 @lru_cache(maxsize=CACHE_SIZE)

@@ -23,11 +23,13 @@ class RecordTable:
 
     def __init__(self, peer: PeerName, domain: str) -> None:
         self.peer = peer
+        # ``last_resort`` holds the names of unreachable hosts, which resolve only if no live entry does.
         self.directory = Directory(domain, last_resort=Directory(domain))
         self.entries: dict[Key, Entry] = {}
         self.digest = NamesDigest()
         self.not_ready: dict[Key, None] = {}
-        """This host's live keys whose names begin with ``_unhealthy``, as an ordered set."""
+        """This host's live keys whose names begin with ``_unhealthy``, which marks a container that is not
+        ready for new clients. Like the groups below, it is a dict that serves as an ordered set."""
         self._of_origin: defaultdict[PeerName, dict[Key, None]] = defaultdict(dict)
         self._of_container: defaultdict[str, dict[Key, None]] = defaultdict(dict)
 
@@ -35,7 +37,7 @@ class RecordTable:
         """Add an entry, or replace the entry with the same key."""
         key = entry.key
         old = self.entries.get(key)
-        for changed in (old, entry):
+        for changed in (old, entry):  # the digest is an XOR: this removes the old entry, and adds the new
             if changed is not None and changed.live:
                 self.digest.toggle(changed)
         self.entries[key] = entry

@@ -111,13 +111,13 @@ class NewPassword(msgspec.Struct, frozen=True):
 class AddressesGiven(msgspec.Struct, frozen=True):
     """The container addresses in use have changed in these blocks of the shared network."""
 
-    blocks: Mapping[int, AddressBlock]
+    blocks: Mapping[int, AddressBlock]  # by the first address of the block
 
 
 class Fence(msgspec.Struct, frozen=True):
     """Cut the containers of this ephemeral host off from other hosts at this time of the monotonic clock."""
 
-    deadline: float
+    deadline: float  # -inf: immediately
 
     @property
     def is_closed(self) -> bool:
@@ -129,9 +129,9 @@ NodeEvent = (
     Dial
     | Resolve
     | CloseLink
-    | Writable
-    | Done
-    | Failed
+    | Writable  # the mesh has data to send on a connection
+    | Done  # an IPAM request has succeeded
+    | Failed  # an IPAM request has failed
     | Fence
     | Frame
     | AddressesGiven
@@ -150,6 +150,6 @@ NodeEvent = (
     | ForgetPathMtus
     | HostsBack
     | HostsChanged
-    | IsClone
+    | IsClone  # another running machine has this host's peer ID
     | Log
 )

@@ -21,7 +21,6 @@ _PORT_SYNTAX = re.compile(  # [ADDRESS:]FIRST[-LAST][:TARGET[-LAST_TARGET]][/PRO
     r"(?:/(?P<protocol>tcp|udp))?(?P<affinity>/affinity)?\Z",
     re.IGNORECASE,
 )
-_ALL_OF_FAMILY = {False: "0.0.0.0", True: "::"}  # by whether an address is IPv6
 
 
 class Port(NamedTuple):
@@ -40,7 +39,9 @@ class Port(NamedTuple):
     def __str__(self) -> str:
         address = f"[{self.address}]" if ":" in self.address else self.address
         last = f"-{self.numbers[-1]}" if self.size > 1 else ""
-        return f"{address}{address and ':'}{self.number}{last}/{self.protocol}{'/affinity' * self.affinity}"
+        prefix = f"{address}:" if address else ""
+        affinity = "/affinity" if self.affinity else ""
+        return f"{prefix}{self.number}{last}/{self.protocol}{affinity}"
 
     @property
     def numbers(self) -> range:
@@ -60,7 +61,8 @@ class Port(NamedTuple):
         return (ip_address(self.address).version,) if self.address else (4, 6)
 
     def is_open_at(self, address: str) -> bool:
-        return self.address in ("", address, _ALL_OF_FAMILY[":" in address])
+        wildcard = "::" if ":" in address else "0.0.0.0"  # all addresses of the same IP version
+        return self.address in ("", address, wildcard)
 
     def overlaps(self, other: Port) -> bool:
         """Whether one connection could match both ports."""
@@ -78,7 +80,7 @@ def parse_ports(text: str) -> list[tuple[Port, int]]:
     Returns each published port with its target: the container's port, or the first port of its range.
     """
     pairs: list[tuple[Port, int]] = []
-    words = text.replace(",", " ").split() or [""]
+    words = text.replace(",", " ").split() or [""]  # an empty list is refused as an invalid port
     if len(words) > MAX_IN_LABEL:
         raise UserError(f"these are {len(words)} ports, and {MAX_IN_LABEL} are allowed")
     for word in words:
@@ -130,7 +132,7 @@ def _parse_port(word: str) -> tuple[Port, int]:
 def parts_outside(port: Port, gaps: Iterable[range]) -> list[Port]:
     """The parts of a port or range that remain if the port numbers in ``gaps`` are cut out."""
     parts, start, stop = [], port.number, port.numbers.stop
-    # The extra gap after the end closes the last part.
+    # Empty gaps are skipped. The extra gap after the end closes the last part.
     for gap in [*sorted(filter(None, gaps), key=lambda gap: gap.start), range(stop, stop + 1)]:
         if start < (end := min(gap.start, stop)):
             parts.append(port._replace(number=start, size=end - start))

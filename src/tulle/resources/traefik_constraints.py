@@ -71,6 +71,7 @@ def selects(expressions: Iterable[str], container: Labelled) -> bool:
     """Whether a container matches all expressions; False if one is invalid, or needs an unknown label."""
 
     def value_of(key: str) -> str:
+        # ``labels`` has the ``traefik.*`` labels, and ``other_labels`` the rest, or None if it is unknown.
         if key in container.labels:
             return container.labels[key]
         if container.other_labels is None and not key.startswith(PREFIX):
@@ -103,6 +104,7 @@ def _as_python(token: str) -> str:
     if len(token) > 1 and token[0] == "`":
         return repr(token[1:-1])
     if len(token) > 1 and token[0] == '"':
+        # Resolve backslash escapes. ``unicode_escape`` reads Latin-1, so other characters are escaped first.
         return repr(token[1:-1].encode("latin-1", "backslashreplace").decode("unicode_escape"))
     if token not in (*_FUNCTIONS, *_AS_PYTHON):
         raise ValueError(token)
@@ -115,7 +117,8 @@ def _test(node: ast.expr) -> _Test:
             inner = _test(operand)
             return lambda value_of: not inner(value_of)
         case ast.BoolOp(operator, operands):
-            parts, combine = list(map(_test, operands)), all if isinstance(operator, ast.And) else any
+            parts = list(map(_test, operands))
+            combine = all if isinstance(operator, ast.And) else any
             return lambda value_of: combine(part(value_of) for part in parts)
         case ast.Call(ast.Name("Label"), [ast.Constant(str(key)), ast.Constant(str(value))]):
             return lambda value_of: value_of(key) == value

@@ -123,8 +123,8 @@ def _tree() -> dict[str, Any]:
         places, options = (words.split() for words in line.split(":"))
         for path in (f"{place}.{option}" for place in places for option in options):
             node, name = tree, path.rstrip(",?!#%~")
-            before = "" if path.startswith(("http.", "tcp.", "udp.", "tls.")) else "http.middlewares.*."
-            for part in (before + name).split("."):
+            prefix = "" if path.startswith(("http.", "tcp.", "udp.", "tls.")) else "http.middlewares.*."
+            for part in (prefix + name).split("."):
                 node = node.setdefault(part, {})
             node[""] = path[len(name) :]
     return tree
@@ -164,6 +164,7 @@ def parse_label(key: str, value: str) -> tuple[Path, str | list[str]]:
                 name = name.lower()
                 if name not in node:
                     raise NewOption(key, (*path, name)) if _may_be_new(name, node, len(path)) else unknown
+            # Descend one level. An index on a part that is not a list gives {}, which no label completes.
             node = node.get("*") or node.get(name, {})
             if index:
                 node = node.get("[]", {})
@@ -175,6 +176,8 @@ def parse_label(key: str, value: str) -> tuple[Path, str | list[str]]:
     if not re.fullmatch(pattern, value):
         raise UserError(f"the value of {key} is not {expected}")
     if type_sign == "!":
+        # As in Traefik, any other value turns a section off, even "1" or "t" (``node.Disabled`` in
+        # traefik/paerser's parser/nodes_metadata.go).
         return tuple(path), "true" if value.lower() in ("", "true") else OFF
     if type_sign == ",":
         return tuple(path), [item.strip() for item in value.split(",")] if value else []

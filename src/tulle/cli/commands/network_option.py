@@ -41,7 +41,8 @@ def isolated_networks(session: Session) -> list[Any]:
 
 def api_name(session: Session, network: str | None) -> str:
     """Translate a network's name from the command line for the HTTP API, where "" is the shared network."""
-    if network != session.personality.network:
+    shared_name = session.personality.network  # what users call the shared network
+    if network != shared_name:
         return network or ""
     # If the daemon has another --plugin-name, an isolated network may be called `tulle`.
     return network if any(other["name"] == network for other in isolated_networks(session)) else ""
@@ -64,6 +65,7 @@ def network_with(session: Session, name: str, *, include_internal: bool) -> str:
     entries = (session.client.get_json("report")["DNS"] or {}).get("Entries", ()) if networks else ()
     live = (entry["Hostname"].lower() for entry in entries if not entry["Tombstone"])
     similar = [hostname for hostname in live if name.lower() in hostname]
+    # ``qualified_name`` is "" unless one of these DNS names is ``name`` in that network's zone.
     found = [network for network in networks if qualified_name(name, network, similar)]
     if len(found) > 1:
         raise UserError(f"{name} is on several networks; choose with --network: {some_of(found)}", 409)

@@ -1,4 +1,9 @@
-"""The command ``top``, which shows the current traffic of containers and hosts as refreshing tables."""
+"""The command ``top``, which shows the current traffic of containers and hosts as refreshing tables.
+
+``hosts`` is the daemon's JSON, in the format of ``features/traffic/schema.py``. Each host has ``peers``, the
+hosts with which it exchanges traffic, and ``containers``. Each container has ``partners``, the other ends of
+its traffic. The ``name`` of a host or peer is its peer ID, and ``nickname`` is its host name.
+"""
 
 import os
 import shutil
@@ -68,7 +73,7 @@ def _watch(session: Session) -> None:
 def container_rows(hosts: Any) -> list[Row]:
     """A row for each container and each partner of its traffic, the busiest containers first."""
     containers = [(container, host) for host in hosts for container in host["containers"]]
-    containers.sort(key=lambda pair: _amount(pair[0]), reverse=True)
+    containers.sort(key=lambda pair: _total_bytes(pair[0]), reverse=True)
     return [
         _row(partner, _place(container["name"], host), _partner(partner))
         for container, host in containers
@@ -82,7 +87,7 @@ def host_rows(hosts: Any) -> list[Row]:
     for host in hosts:
         for peer in host["peers"]:
             by_pair.setdefault(frozenset((host["name"], peer["name"])), (peer, host))
-    ordered = sorted(by_pair.values(), key=lambda pair: _amount(pair[0]), reverse=True)
+    ordered = sorted(by_pair.values(), key=lambda pair: _total_bytes(pair[0]), reverse=True)
     return [_row(peer, f"host {_host(host)}", f"host {_host(peer)}") for peer, host in ordered]
 
 
@@ -97,10 +102,11 @@ def table(rows: list[Row]) -> str:
 
 
 def _row(rates: Any, who: str, partner: str) -> Row:
+    """Names come from other hosts, so ``shown`` shortens them and replaces their control characters."""
     return size(rates["sent_bytes"]), size(rates["received_bytes"]), shown(who), shown(partner)
 
 
-def _amount(rates: Any) -> int:
+def _total_bytes(rates: Any) -> int:
     amount: int = rates["sent_bytes"] + rates["received_bytes"]
     return amount
 

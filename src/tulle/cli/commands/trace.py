@@ -1,7 +1,8 @@
 """The command ``trace``: prints the hops between two containers, advice, and a verdict.
 
 The daemon runs the trace, and returns a list of ``steps``. Each step is one remark about a hop, which its
-``place`` and ``detail`` identify (``Step`` in ``tulle.trace.facts``).
+``place`` and ``detail`` identify (``Step`` in ``tulle.trace.facts``). ``place`` is the first column of the
+output. ``detail`` is the second column, such as a container's address and host, and may be "".
 """
 
 import re
@@ -67,9 +68,10 @@ def table(steps: Sequence[Mapping[str, Any]]) -> str:
         remarks_at.setdefault((step["place"], step["detail"]), []).append(step["text"] + mark)
     place_width = max((len(place) for place, detail in remarks_at if detail), default=0)
     hops = [f"{place:<{place_width}}  {detail}" if detail else place for place, detail in remarks_at]
-    width, remarks = max(map(len, hops)), map("; ".join, remarks_at.values())
+    width = max(map(len, hops))
+    remarks = map("; ".join, remarks_at.values())
     lines = [f"{hop:<{width}}   {text}" for hop, text in zip(hops, remarks, strict=True)]
-    advice = dict.fromkeys(step["advice"] for step in steps if step["advice"])
+    advice = dict.fromkeys(step["advice"] for step in steps if step["advice"])  # in order, without duplicates
     if advice:
         lines += ["", *(f" * {line}" for line in advice)]
     lines.append("")

@@ -56,14 +56,14 @@ def require_local_engine() -> None:
 @cache
 def compose_command() -> tuple[str, ...]:
     """The command that runs Compose 2 or later. Compose 1, which Debian 12 has, cannot print JSON."""
-    state = "is missing"
+    problem = "is missing"
     for words in (("docker", "compose"), ("docker-compose",)):
         if shutil.which(words[0]) and not (done := run(*words, "version", "--short", check=False)).returncode:
             if not done.stdout.startswith("1."):
                 return words
-            state = f"{done.stdout.strip()} is too old"
+            problem = f"{done.stdout.strip()} is too old"
     raise UserError(
-        f"Docker Compose {state}; install version 2.26 or later, as in"
+        f"Docker Compose {problem}; install version 2.26 or later, as in"
         " https://docs.docker.com/compose/install/linux/"
     )
 
@@ -212,8 +212,9 @@ class Project(msgspec.Struct, frozen=True):
         return [network.name for network in used if network.external]
 
     def _mount(self, mount: _Mount, existing: dict[str, DockerVolume]) -> MountSpec:
-        if mount.type == "bind" or not mount.source:
+        if mount.type == "bind" or not mount.source:  # a volume without a source is anonymous
             return MountSpec(target=mount.target, source=mount.source, read_only=mount.read_only)
+        # ``source`` is the volume's key in the Compose file, and ``defined.name`` its name in Docker.
         defined = self.volumes.get(mount.source, _Volume(mount.source))
         volume = existing.get(defined.name) or DockerVolume(
             defined.name, driver=defined.driver, options=defined.driver_opts

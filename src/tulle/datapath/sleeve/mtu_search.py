@@ -60,6 +60,11 @@ class PathSizeSearch:
     After ``restart``, the search is *exact*: it finds the last byte that passes, and tries each size twice.
     The periodic search only tries a few larger sizes once, and becomes exact if one of them passes.
 
+    Two schedules run side by side. When a search has closed the gap, ``_is_searching`` is false until
+    ``_search_at`` begins the periodic search. Confirmations follow ``_confirm_at``, even during a search, and
+    ``SHRUNK_AFTER`` consecutive losses cause a ``restart``. ``next_probe`` is the earliest of these two times
+    and the timeouts of the waiting probes.
+
     Times are monotonic seconds; sizes are bytes of UDP payload.
     """
 
@@ -68,7 +73,7 @@ class PathSizeSearch:
         """The number of search probes without a reply. They may have been too large, so they are not packet
         loss."""
         self.extra_timeout = 0.0
-        """Further seconds before a probe of the size in use counts as lost."""
+        """Further seconds before a confirmation is lost. The caller sets it while replies may be slow."""
         self._busy = False  # the path carries traffic
         self._number = 0  # of the latest probe
         self._waiting: dict[int, _Probe] = {}  # by number
@@ -111,7 +116,8 @@ class PathSizeSearch:
     def due_probes(self, rtt: float | None, alive: bool, now: float) -> list[tuple[int, int]]:
         """If ``next_probe`` has come, count the overdue probes as lost. Returns new probes as (number, size).
 
-        ``alive``: small probes are answered now. Only then do missing replies mean that a size is too large.
+        ``alive``: small probes are answered now. Only then does a lost confirmation suggest a smaller MTU.
+        ``rtt`` is None if it is unknown. Anything that is due within ``TIMER_SLACK`` is done now.
         """
         if now + TIMER_SLACK < self.next_probe:
             return []
@@ -171,6 +177,7 @@ class PathSizeSearch:
             self._smallest_failed = min(self._smallest_failed, size)
 
     def _round_over(self) -> bool:
+        """Whether no search probe is waiting for its reply."""
         return all(probe.confirms for probe in self._waiting.values())
 
     def _next_sizes(self, now: float) -> list[int]:

@@ -54,14 +54,18 @@ class NodePlugins:
         """False if containerd has more plugin directories than this pod has mounted."""
 
     def install(self) -> None:
-        """Add the plugins that the node lacks. Blocking."""
+        """Add the plugins that the node lacks. Blocking.
+
+        They go into the default directory. If containerd is configured to search the directory that tulle's
+        distribution package uses, they also go there, together with tulle's own plugin.
+        """
         configured = containerd_config.plugin_directories(_HOST)  # as paths on the node
-        package_directory = _HOST / OF_PACKAGE  # where tulle's package puts the plugin
+        package_directory = _HOST / OF_PACKAGE
         directories = [_PLUGINS]  # where this pod installs plugins
         is_mounted, is_configured = package_directory.parent.is_dir(), f"/{OF_PACKAGE}" in configured
-        if is_mounted and is_configured and (program := compiled("plugin")):
+        if is_mounted and is_configured and (executable := compiled("plugin")):
             directories.append(package_directory)
-            self._files.change(package_directory / "tulle", program, 0o755)
+            self._files.change(package_directory / "tulle", executable, 0o755)
         for plugin in _IN_IMAGE.glob("*"):
             for target in (directory / plugin.name for directory in directories):
                 if not path_exists(target) and not target.is_symlink():
@@ -106,7 +110,7 @@ def prepare() -> None:
     NodePlugins().install()
     if path_exists(NETWORKS / _WEAVE_NETWORK):
         log.info("removing %s, because tulle replaces Weave Net on this node", NETWORKS / _WEAVE_NETWORK)
-        EngineFiles(Path("/")).change(NETWORKS / _WEAVE_NETWORK, None)
+        EngineFiles(Path("/")).change(NETWORKS / _WEAVE_NETWORK, content=None)
 
 
 def take_precedence(is_wanted: bool) -> None:
@@ -119,19 +123,20 @@ def take_precedence(is_wanted: bool) -> None:
     link = NETWORKS / _BEFORE_FLANNEL
     # A regular file is an edited copy: a service mesh replaces the link when it chains its plugin.
     if link.is_symlink() or not path_exists(link):
-        EngineFiles(Path("/")).change(link, Path(_TULLE_NETWORK) if is_wanted else None)
+        link_target = Path(_TULLE_NETWORK) if is_wanted else None  # None removes the link
+        EngineFiles(Path("/")).change(link, link_target)
 
 
 def request_pins() -> None:
     """Have the plugin bind-mount ("pin") each pod's namespace in /run/netns, where this daemon sees it."""
-    EngineFiles(Path("/")).change(PIN_REQUEST, "")
+    EngineFiles(Path("/")).change(PIN_REQUEST, content="")  # an empty file as a flag
 
 
 class Chain(NamedTuple):
     """The plugins that a runtime calls for the network in ``file``, including those that Multus calls."""
 
     file: Path
-    plugins: list[Description]
+    plugins: list[Description]  # the JSON object of each plugin, whose "type" is the name of its executable
 
     def has(self, kind: str) -> bool:
         return any(plugin["type"] == kind for plugin in self.plugins)

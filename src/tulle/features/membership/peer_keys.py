@@ -5,8 +5,8 @@ encrypted handshake with their stored keys. If one of them knows the returning h
 encrypted with that host as a member. The host then *follows*: it restarts as a member, with the trusted
 subnets that the others announce.
 
-To follow, a host needs another member's key and address. So it stores both for each caller before it reveals
-its own key to that caller.
+To follow, a host needs another member's key and address. So when another host asks for its key, it first
+stores that host's key and address (``lock_participant``).
 """
 
 import asyncio
@@ -60,7 +60,8 @@ class PeerKeys:
         saved = {parse_name(name): value for kind, name, value in records if kind == KEYS}
         self.keys = {peer: value[:PUBLIC_SIZE] for peer, value in saved.items()}
         self._addresses = {peer: _address(value[PUBLIC_SIZE:]) for peer, value in saved.items()}
-        """Where hosts were when they sent their keys. The mesh saves that only some seconds later."""
+        """Where hosts were when they sent their keys, or None if that was unknown. The mesh saves addresses
+        too, but only some seconds later."""
         self._runner = runner
         self._me = me
         self._request_key = ask
@@ -103,7 +104,7 @@ class PeerKeys:
         """Forget hosts that have left, and those whose IPAM ranges a user has given to other hosts."""
         ipam = self._runner.node.ipam
         owners = ipam.ring.owners if ipam is not None else frozenset()
-        removed = self._owners - owners - reachable
+        removed = self._owners - owners - reachable  # they have lost their ranges since the last check
         self._owners = owners
         for peer in (removed | self._runner.node.departed) & self.keys.keys():
             del self.keys[peer], self._addresses[peer]
@@ -147,8 +148,11 @@ class PeerKeys:
             return None
         members = MembersChannel(self._me, self._rng)
         members.gatekeeper.admit(peer, self.keys[peer])
+        # With ``QUERY``, this host only reads the peer's handshake features, and is not admitted.
         features: Mapping[str, str] = {"Name": format_name(self._me.name), QUERY: "1"}
-        session = HostKeySession(True, features, members.gatekeeper, secrets.token_bytes(32))
+        session = HostKeySession(
+            outbound=True, features=features, members=members.gatekeeper, private_key=secrets.token_bytes(32)
+        )
         with contextlib.suppress(OSError, TimeoutError, BadMessage, UserError):
             async with asyncio.timeout(_HANDSHAKE_TIMEOUT):
                 reader, writer = await asyncio.open_connection(*address)
@@ -156,6 +160,7 @@ class PeerKeys:
                     writer.write(session.start())
                     while data := await reader.read(1 << 16):
                         for item in session.receive(data):
+                            # ``is_known``: both ends have recognized each other's host key.
                             if isinstance(item, Features) and session.is_known:
                                 return _trusted_subnets(item)
                         writer.write(session.data_to_send())

@@ -1,7 +1,12 @@
 """Stores the quarantines: for each reused address, which hosts have confirmed that they forgot its former
 holder.
 
+Until a host has confirmed, the kernel drops the unicast frames between it and the new holder, which could
+otherwise pass as the former holder there.
+
 A *successor* is a container that may take the former holder's place, such as the same one after a restart.
+``a.precedes(b)`` says that b is a successor of a. A holder's ``key`` is its network and address, so all
+holders of one address have the same key.
 """
 
 from collections.abc import Callable, Container, Iterable, Iterator, Mapping
@@ -57,9 +62,11 @@ class ReusedAddresses:
         """Start a quarantine: a container, not identified yet, has got the address of ``former``."""
         reuse = Reuse(former)
         if (earlier := self._reuses.get(former.key)) is not None:
-            # The address is still in quarantine. If that is about an older holder, the hosts that have
-            # confirmed are those that know ``former``.
-            reuse.know_former = earlier.know_former if earlier.former == former else earlier.confirmed
+            # The address is still in quarantine.
+            if earlier.former == former:  # no other holder was identified in between
+                reuse.know_former = earlier.know_former
+            else:  # that quarantine is about A, in the terms of ``Reuse``, and ``former`` is B
+                reuse.know_former = earlier.confirmed
         self._put(reuse)
 
     def identify(self, holder: Holder) -> None:

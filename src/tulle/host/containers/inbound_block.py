@@ -30,7 +30,8 @@ from tulle.networks.endpoints import Container
 TABLE = "tulle-second-copy"
 _INPUT, _OUTPUT = nft.Chain("input", "input"), nft.Chain("output", "output")
 _RESET = 0x04
-_IS_RESET = [match(meta("l4proto"), "tcp"), match(bits(transport(13 * 8, 8), _RESET), _RESET)]
+_TCP_FLAGS = transport(13 * 8, 8)  # the offset and length in the TCP header, in bits
+_IS_RESET = [match(meta("l4proto"), "tcp"), match(bits(_TCP_FLAGS, _RESET), _RESET)]
 """Matches the flag RST in the TCP header. The resets that the rules send must be able to leave."""
 
 
@@ -40,6 +41,10 @@ async def set_blocked(container: Container, is_blocked: bool) -> None:
 
 
 def _block() -> None:
+    """Reject TCP and UDP if the kernel can, and otherwise drop them. SCTP is always dropped.
+
+    Other protocols, such as ICMP, pass.
+    """
     refusals = []
     if nft.can_reject():
         refusals.append([match(meta("l4proto"), "tcp"), {"reject": {"type": "tcp reset"}}])

@@ -1,7 +1,11 @@
 """Gives containers IPv6 addresses, which follow from the IPv4 ones (``networks/ipv6.py``), and a default
 route for them.
 
-The default gateway is ``RESOLVER_6``, which every host has on its bridge.
+The default gateway is ``RESOLVER_6``, which every host has on its bridge. ``gateway_mac`` is the MAC address
+of this host's bridge, or None if DNS is turned off; a container then gets no routes through the host.
+
+Functions that return ``Request`` values only build netlink requests, which the caller sends in the container.
+``index`` is the index of the container's interface there.
 """
 
 import socket
@@ -71,10 +75,11 @@ def added(
 ) -> list[Request]:
     """The requests that add the IPv6 addresses for these IPv4 addresses to a link, with their routes.
 
-    The link must be up. ``InterfaceSetup`` explains ``serves_external_clients``.
+    The link must be up. With ``serves_external_clients``, packets from these addresses may leave through the
+    host to any destination, as replies to external clients must.
 
-    ``getaddrinfo`` must still sort IPv4 first (``add_second_choice``): many servers listen on IPv4 only, and
-    some clients try only the first address of a name.
+    The addresses are added as deprecated, so that ``getaddrinfo`` still sorts IPv4 first: many servers listen
+    on IPv4 only, and some clients try only the first address of a name.
     """
     ipv6 = [interface_with_prefix(address) for address in addresses]
     requests = [request for address in ipv6 for request in netlink.add_second_choice(index, address)]
@@ -91,7 +96,7 @@ def engine_route(index: int, network: Network) -> list[Request]:
     """A route to Docker's own IPv6 subnet for this network, if there is one.
 
     On the host that created the network, Docker gives containers a second IPv6 address from that subnet, and
-    ``docker inspect`` shows it.
+    ``docker inspect`` shows it. The route is ``yielding``: it ranks behind an existing route to that subnet.
     """
     subnet = network.engine_ipv6_subnet
     return [] if subnet is None else [netlink.on_link_route(index, subnet, yielding=True)]
@@ -158,13 +163,13 @@ def current(endpoints: Sequence[Endpoint]) -> list[Endpoint]:
 
 
 def _inside(rtnl: Rtnl, link: Link) -> set[bytes]:
-    """The IPv6 addresses of the container's end of a pair; none if the container has just exited.
+    """The IPv6 addresses at the container's end of this host-side veth; none if the container has exited.
 
     This runs for many containers, so it decodes only the addresses from the kernel's response.
     """
     if link.peer_namespace is None or link.peer_namespace < 0:
-        return set()
-    request = _MESSAGE.pack(socket.AF_INET6, 0, 0, 0, link.peer)
+        return set()  # the other end is still on the host, or its namespace is being removed
+    request = _MESSAGE.pack(socket.AF_INET6, 0, 0, 0, link.peer)  # ``peer``: the index of the other end
     try:
         responses = rtnl.request(
             netlink.GETADDR, DUMP, request + attribute(_NAMESPACE, struct.pack("=i", link.peer_namespace))

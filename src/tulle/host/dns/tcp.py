@@ -37,7 +37,8 @@ class TcpPort:
     """Accepts TCP connections on a bound socket, and answers their DNS queries.
 
     ``forward`` gets the queries that ``resolver`` does not answer. It also gets all queries from source port
-    ``deferred_from`` upwards, which may have been meant for another server (``UNVERIFIED_PORTS``).
+    ``deferred_from`` upwards; the default is above all ports. A container's DNS redirection gives a query
+    such a port if it may have been meant for another server (``redirect_rules.UNVERIFIED_PORTS``).
     """
 
     def __init__(
@@ -117,14 +118,14 @@ class TcpPort:
     ) -> None:
         """Answer queries until the client disconnects, is idle for too long, or sends something invalid."""
         try:
-            source = address_of(client).packed
+            source, source_port = address_of(client).packed, client[1]
             while True:
                 query = await receive(reader)
                 self.queries += 1
-                reply = self._resolver.answer_tcp(query, source)
+                reply = self._resolver.answer_tcp(query, source)  # the answer as bytes, or a ``Verdict``
                 if reply is Verdict.DROP:
                     return
-                if isinstance(reply, bytes) and client[1] < self._deferred_from:
+                if isinstance(reply, bytes) and source_port < self._deferred_from:
                     await _send(writer, reply)
                 else:
                     await self._send_forwarded(query, client, writer)
@@ -135,6 +136,7 @@ class TcpPort:
             writer.close()
 
     async def _send_forwarded(self, query: bytes, client: Address, writer: asyncio.StreamWriter) -> None:
+        # Busy connections are evicted last. A query that may wait for other hosts' names stays idle.
         if not self._resolver.may_wait(query, address_of(client).packed):
             self._limit.busy(writer)
         try:

@@ -78,12 +78,12 @@ class GwbridgeIsolation:
 
     async def _write(self) -> None:
         async with self._lock:
-            both: list[nft.Command] = []
-            for table, commands in (self._bridged, _bridged_table), (self._routed, _routed_table):
-                wanted = await asyncio.to_thread(commands, self._subnet) if self._subnet else []
-                await table.want(wanted)
-                both += wanted
-            await asyncio.to_thread(_load_at_boot, both)
+            boot_commands: list[nft.Command] = []
+            for table, build in (self._bridged, _bridged_table), (self._routed, _routed_table):
+                commands = await asyncio.to_thread(build, self._subnet) if self._subnet else []
+                await table.want(commands)  # no commands: remove the table
+                boot_commands += commands
+            await asyncio.to_thread(_load_at_boot, boot_commands)
 
 
 def _load_at_boot(commands: list[nft.Command]) -> None:
@@ -130,14 +130,15 @@ def _bridged_table(subnet: IPv4Network) -> list[nft.Command]:
             [is_ipv4, match(field("ip", end), prefix(subnet)), to_docker] for end in ("saddr", "daddr")
         ]
     # Spare frames that were sent to the host: if br_netfilter is on anyway, it bridges them after DNAT.
-    direct = match(meta("pkttype"), "host", "!=")
-    rules = [(_FORWARD.name, "between containers", [*selector, direct, DROP]) for selector in selectors]
+    not_to_host = match(meta("pkttype"), "host", "!=")
+    rules = [(_FORWARD.name, "between containers", [*selector, not_to_host, DROP]) for selector in selectors]
     return _BRIDGED.commands([_FORWARD], rules)
 
 
 def _routed_table(subnet: IPv4Network) -> list[nft.Command]:
     to_bridge, from_bridge = (match(meta(name), GWBRIDGE) for name in ("oifname", "iifname"))
-    # Swarm containers reach published ports through this bridge. Masquerading makes replies pass the host.
+    # Swarm containers reach published ports through this bridge, so connections with DNAT (``TRANSLATED``)
+    # are allowed. Masquerading makes their replies pass the host.
     hairpin = [to_bridge, match(field("ip", "saddr"), prefix(subnet)), TRANSLATED, MASQUERADE]
     rules = [
         (_FORWARD.name, "between containers", [from_bridge, to_bridge, NOT_TRANSLATED, DROP]),

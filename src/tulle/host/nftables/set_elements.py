@@ -1,7 +1,7 @@
 """Encodes the elements of named sets for the kernel, and decodes the elements that the kernel lists.
 
 The kernel stores each subnet of an interval set as two elements: one with its first address, and an end
-element with the address after its last.
+element with the address after its last. For example, 10.0.0.0/24 is 10.0.0.0 and the end element 10.0.1.0.
 """
 
 from collections.abc import Iterable
@@ -41,7 +41,7 @@ def milliseconds(seconds: int) -> bytes:
 
 
 def _expiring(member: Any, kind: Type, default_timeout: int) -> bytes:
-    """``member`` is a plain value, or the result of ``expiring_address``."""
+    """Encode an element with a timeout. ``member`` is a plain value, or a result of ``expiring_address``."""
     described = member["elem"] if isinstance(member, dict) else {"val": member}
     timeout = milliseconds(described.get("timeout", default_timeout))
     return element(kind.encode(described["val"], kind.length)) + attribute(_TIMEOUT, timeout)
@@ -78,9 +78,10 @@ def expiring_address(member: bytes) -> Expression:
 
 def parse_networks(members: Iterable[bytes]) -> frozenset[IPv4Network]:
     """The networks in the kernel's elements of an interval set."""
-    boundaries = sorted(map(boundary, members))
+    boundaries = sorted(map(boundary, members))  # at the same address, the end element sorts first
+    final_end = 1 << 32, False  # for an interval that extends to the highest address, and has no end element
     found: list[IPv4Network] = []
-    for (start, begins), (end, _) in pairwise([*boundaries, (1 << 32, False)]):
+    for (start, begins), (end, _) in pairwise([*boundaries, final_end]):
         if begins:
             found += summarize_address_range(IPv4Address(start), IPv4Address(end - 1))
     return frozenset(found)

@@ -10,16 +10,23 @@ from tulle.mesh.peername import PeerName
 class Membership(Protocol):
     """What the handshake needs to know and do about the cluster's members, which are identified by their
     keys. ``gatekeeper.Gatekeeper`` implements it.
+
+    The arguments ``name`` and ``key`` are the other host's peer ID and public host key. An argument
+    ``invitation`` is the public key of a join token.
     """
 
-    own: HostKey
+    own: HostKey  # this host's key pair
 
     @property
     def password(self) -> bytes | None:
         """The current password; None: the cluster has no password, and does not use host keys."""
 
     def password_for(self, name: PeerName, key: bytes) -> bytes | None:
-        """The password to prove to a host with this peer ID and key, which does not know this host."""
+        """The password to prove to a host with this peer ID and key, which does not know this host.
+
+        If that host is a member, this host may have been removed without hearing of it. Calls then alternate
+        between ``password`` and the password with which this host was launched, which may be newer.
+        """
 
     def refuses(self, name: PeerName, key: bytes) -> str:
         """Why a host with this peer ID and key may not connect; "" if it may."""

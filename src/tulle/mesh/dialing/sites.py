@@ -6,7 +6,8 @@ Usually both rules give the same hosts. They differ if a site has several subnet
 same subnet.
 
 A host's address book entry has three kinds of addresses: ``announced`` are its own, ``dialled`` are where
-others have connected to it, and ``guessed`` are the sources of its connections.
+others have connected to it, and ``guessed`` are the sources of its connections. Each kind is a tuple of
+(IP address, port) pairs, the latest first. ``subnet`` is the subnet of its first announced address, or "".
 """
 
 from collections.abc import Iterable, Mapping

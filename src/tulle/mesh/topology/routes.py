@@ -26,10 +26,13 @@ class Routes:
     def __init__(self, graph: Graph, me: PeerName) -> None:
         self._graph = graph
         self._me = me
-        self._generation = self._mutual_generation = -1
+        # The caches for frames, valid while ``graph.mutual_generation`` has this value. None: not computed.
+        self._mutual_generation = -1
         self._unicast: dict[PeerName, PeerName] | None = None
-        self._unicast_all: dict[PeerName, PeerName] | None = None
         self._trees: BroadcastTrees | None = None
+        # The caches for gossip, valid while ``graph.generation`` has this value.
+        self._generation = -1
+        self._unicast_all: dict[PeerName, PeerName] | None = None
         self._gossip_children: dict[PeerName, tuple[PeerName, ...]] = {}
 
     @property
@@ -66,12 +69,11 @@ class Routes:
         return self._graph.connections(peer).bit_count()
 
     def may_have_failed(self, peer: PeerName) -> bool:
-        """Whether this peer still reports a link as established, although the link's other end no longer
-        does."""
+        """Whether this peer is ``contradicted``, as after its failure. Never true for this host."""
         return peer != self._me and self._graph.is_contradicted(peer)
 
     def contradicted(self) -> list[PeerName]:
-        """The peers that report a working link, while its other end does not."""
+        """The peers that report a link as established, although the link's other end does not."""
         return self._graph.contradicted()
 
     def has_lost_half(self, peer: PeerName) -> bool:
@@ -98,7 +100,8 @@ class Routes:
         level = 1 << start
         reached = level | (1 << avoided)  # the search never enters a peer that counts as reached
         while level and (neighbours & ~reached):
-            level = reduce(or_, map(graph.mutual.__getitem__, bits(level))) & ~reached
+            adjacent = reduce(or_, map(graph.mutual.__getitem__, bits(level)))  # all neighbours of the level
+            level = adjacent & ~reached
             reached |= level
         return {graph.names[bit] for bit in bits(neighbours & reached)}
 
@@ -163,10 +166,10 @@ def _expand(graph: Graph, edges: list[int], start: int) -> Iterator[tuple[int, i
     reached = 1 << start
     level = [start]
     while level:
-        following = 0
+        next_level = 0
         for bit in level:
             new_peers = edges[bit] & ~reached
             reached |= new_peers
-            following |= new_peers
+            next_level |= new_peers
             yield bit, new_peers, reached
-        level = sorted(bits(following), key=names.__getitem__)
+        level = sorted(bits(next_level), key=names.__getitem__)

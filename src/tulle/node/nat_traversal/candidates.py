@@ -36,10 +36,10 @@ class LocalAddresses:
     def __init__(self, port: int, overlay: IPv4Network | None) -> None:
         self._port = port
         self._overlay = overlay
-        self._local: tuple[Interface, ...] = ()
-        self._tunnels: tuple[Interface, ...] = ()
+        self._local: tuple[Interface, ...] = ()  # our usable addresses with their subnets, floating or not
+        self._tunnels: tuple[Interface, ...] = ()  # the addresses of our tunnel interfaces, with subnets
         self._floating: frozenset[str] = frozenset()
-        self._seen: tuple[UdpAddress, ...] = ()
+        self._seen: tuple[UdpAddress, ...] = ()  # as peers see us
 
     def set_local(self, interfaces: Mapping[Interface, Reach]) -> bool:
         """Set our addresses, the most useful first. Returns whether ``candidates`` has changed."""
@@ -73,6 +73,7 @@ class LocalAddresses:
         return tuple(dict.fromkeys(candidate for candidate in announced if self._may_try(candidate.endpoint)))
 
     def _may_try(self, endpoint: UdpAddress) -> bool:
+        """It must have an IP version that we announce, and not be our own or our broadcast address."""
         ip = ip_address(endpoint.ip)
         ours = any(ip in (address.ip, address.network.broadcast_address) for address in self._local)
         own_versions = {6 if is_ipv6(own.endpoint.ip) else 4 for own in self.candidates()}
@@ -85,6 +86,7 @@ class LocalAddresses:
         """
         no_single_host = ip.is_multicast or ip.is_loopback or ip.is_link_local or ip == _BROADCAST
         is_unspecified = int(ip) < (1 << 24)  # 0.0.0.0/8
+        # ``PREFIX`` has the IPv6 addresses of containers.
         of_container = ip in PREFIX or (self._overlay is not None and ip in self._overlay)
         in_tunnel = any(ip in address.network for address in self._tunnels)
         return not (no_single_host or is_unspecified or of_container or in_tunnel)

@@ -15,9 +15,13 @@ fingerprints of their directories, and *inherits* them. A clone of a machine has
 nothing is inherited from a connected host. A host that stays connected for ``CLONE_AFTER`` is a clone for
 good.
 
-A statement refers to another claim through ``Claim.about``. A LOST statement preserves the claim of a host
-that has left the cluster, and an ENDED statement ends a claim. A claim's generation is ``FIRST`` at first,
-and higher after a user's command. It is ``PROVISIONAL``, the lowest, if the host joined with the container.
+Here, a statement is not a membership record, but a claim about another claim (``Claim.about``). A LOST
+statement preserves the claim of a host that has left the cluster, and an ENDED statement ends a claim. If a
+user has *released* a claim, its ENDED statement says that no other copy is known to have replaced the data.
+
+A claim's generation is ``FIRST`` at first, and higher after a user's command. It is ``PROVISIONAL``, the
+lowest, if the host joined with the container. The ``subject`` of a claim on data is its ``service``, followed
+by any ``container_name`` and ``hostname``. "0.16" is that release of tulle, which had other rules.
 """
 
 from collections.abc import Hashable, Iterable, Mapping, Sequence
@@ -95,7 +99,19 @@ def beyond_limit(unused: Iterable[Claim]) -> list[Claim]:
 
 
 class _Planner:
-    """Makes one plan. ``_own`` begins as this host's present claims, and each step of ``run`` edits it."""
+    """Makes one plan. ``_own`` begins as this host's present claims, and each step of ``run`` edits it.
+
+    ``_owners`` ranks the claims on data of all hosts. Each edit invalidates it, so a local variable
+    ``owners`` is a snapshot from before the edits that follow. It has:
+
+        standing      the claims in effect
+        beaten        the claims that have lost their service, or all their volumes, to better claims
+        lost          the claims of hosts that have left, from LOST statements; ranked like all others
+        outdated()    the marks, except released marks
+        endings.of    the ENDED statement about a claim, or None; an ended claim is not ranked
+
+    ``endings.renewed`` raises the generation of a new claim, so that no old ENDED statement applies to it.
+    """
 
     def __init__(self, claims: Sequence[Claim], seen: Observations, deadlines: Deadlines, now: float) -> None:
         self._seen, self._me, self._old_deadlines, self._now = seen, seen.host, deadlines, now
@@ -116,7 +132,7 @@ class _Planner:
             self._accept_losses(claim)
         for container in sorted(self._seen.containers, key=lambda each: (not each.runs, each.id)):
             if container.has_run and container.uses_tulle and not container.is_replicated:
-                self._follow_run(container.with_borrowed(self._seen.containers))
+                self._claim_or_mark(container.with_borrowed(self._seen.containers))
         for claim in self._mine(ClaimKind.DATA):
             self._age_or_end(claim)
         for mark in self._mine(ClaimKind.OUTDATED):
@@ -127,7 +143,8 @@ class _Planner:
             self._replace(NOTICE_KINDS, notices(self._owners, self._seen, self._left_over))
             on_ports = port_claims(self._seen.project, self._mine(ClaimKind.PORT), ports, self._is_due)
             self._replace([ClaimKind.PORT], on_ports)
-            self._deadlines |= {"queue": self._now + QUEUE_RECHECK} if ports.queues else {}
+            if ports.queues:
+                self._deadlines["queue"] = self._now + QUEUE_RECHECK
         claims = list(self._own.values())
         return Plan(claims, self._deadlines, self._clones, self._erased, is_waiting=bool(self._undecided))
 
@@ -145,7 +162,8 @@ class _Planner:
             if twin.host in self._seen.connected:
                 is_clone = self._is_due(("clone", twin.host), CLONE_AFTER)
                 (self._clones if is_clone else self._undecided).add(twin.host)
-            elif own is not None and own.generation > max(twin.generation, FIRST):  # a user has decided since
+            elif own is not None and own.generation > max(twin.generation, FIRST):
+                # A user has decided since, so ``own`` stays. ``previous_host`` makes hosts ignore the twin.
                 self._put(structs.replace(own, previous_host=twin.host))
             elif not is_outdated:
                 self._put(structs.replace(twin, previous_host=twin.host))
@@ -159,13 +177,13 @@ class _Planner:
         on_data = self._mine(ClaimKind.DATA)
         marked = {mark.service for mark in self._mine(ClaimKind.OUTDATED)}
         for lost in filter(None, (claim.about for claim in self._owners.of_kind(ClaimKind.LOST))):
-            generations = [claim.generation for claim in on_data if claim.service == lost.service]
+            own_generations = [claim.generation for claim in on_data if claim.service == lost.service]
             if lost.service in marked or not self._is_here(lost):
                 continue
-            is_at_most_provisional = max(generations, default=PROVISIONAL) == PROVISIONAL
+            is_at_most_provisional = max(own_generations, default=PROVISIONAL) == PROVISIONAL
             if lost.kind is ClaimKind.OUTDATED and is_at_most_provisional:
                 self._put(lost)
-            elif lost.kind is ClaimKind.DATA and lost.host == self._me and not generations:
+            elif lost.kind is ClaimKind.DATA and lost.host == self._me and not own_generations:
                 self._put(structs.replace(lost, generation=PROVISIONAL))
 
     def _is_here(self, claim: Claim) -> bool:
@@ -193,7 +211,8 @@ class _Planner:
             return
         ended = owners.endings.of(claim)
         kept = [] if ended else owners.kept_volumes(claim)
-        if claim.generation == PROVISIONAL:  # it was made before this host got its lost state back
+        if claim.generation == PROVISIONAL:
+            # It was made before this host got its lost state back, so the recovered marks take precedence.
             kept = [
                 each for each in kept if not any(covers(mark, each) for mark in owners.outdated(self._me))
             ]
@@ -207,7 +226,10 @@ class _Planner:
         return any(claim.host in self._undecided for claim in claims)
 
     def _mark(self, service: str, volumes: Iterable[Volume], *, is_released: bool = False) -> None:
-        """Store that this host's copy of these volumes is outdated."""
+        """Store that this host's copy of these volumes is outdated.
+
+        A volume that ``is_awaited`` gets no mark: a user moved its claim here, but no container has used it.
+        """
         new = Claim(kind=ClaimKind.OUTDATED, project=self._seen.project, subject=service, volumes=())
         # The mark stays released only if all its volumes were released, so a new mark begins as released.
         old = self._own.get(new.key, structs.replace(new, is_released=True))
@@ -236,10 +258,10 @@ class _Planner:
 
     # -- beginnings ------------------------------------------------------------------------------------------
 
-    def _follow_run(self, container: LocalContainer) -> None:
+    def _claim_or_mark(self, container: LocalContainer) -> None:
         """Claim the volumes that a container has written to, and mark those that belong to another host."""
         owners, service = self._owners, container.service
-        foreign = list(owners.foreign_mounts(self._me, container))
+        foreign = list(owners.foreign_mounts(self._me, container))  # another host's data, or an outdated copy
         marks = [mark for mark in self._mine(ClaimKind.OUTDATED) if mark.service == service]
         if any(self._waits(obstacle.claims) for obstacle in foreign) or (marks and not container.runs):
             return
@@ -248,7 +270,8 @@ class _Planner:
         is_deleted = not all(volume.locations or volume.storage is Storage.CONTAINER for volume in written)
         if is_deleted and (container.is_removed or not container.runs):
             return
-        # A container that 0.16 has allowed here goes on, with a shared claim that displaces no other host.
+        # A container ``is_tolerated`` if it already ran under 0.16, which saw no data in it. It goes on, with
+        # a shared claim that displaces no other host.
         follows_normal_rules = (is_owner and written) or marks or self._seen.is_ephemeral
         if container.is_tolerated and not follows_normal_rules:
             if written or foreign:
@@ -262,17 +285,18 @@ class _Planner:
             return
         if is_owner:
             self._extend(container, free)
-        elif not foreign and (
-            container.runs or not owners.refusal(self._me, container, self._seen.containers)
-        ):
-            self._put(with_volumes(owners.endings.renewed(self._new_claim(container)), free))
+        elif not foreign:
+            # A stopped container gets a new claim only if it would be allowed to start.
+            is_refused = not container.runs and owners.refusal(self._me, container, self._seen.containers)
+            if not is_refused:
+                self._put(with_volumes(owners.endings.renewed(self._new_claim(container)), free))
 
     def _new_claim(self, container: LocalContainer) -> Claim:
         return Claim(
             kind=ClaimKind.DATA,
             project=self._seen.project,
             subject=container.subject,
-            generation=PROVISIONAL if container.is_found else FIRST,
+            generation=PROVISIONAL if container.is_found else FIRST,  # found: it started before this daemon
             has_older_data=container.has_older_data,
             is_job=container.is_one_off,
             volumes=(),
@@ -291,11 +315,9 @@ class _Planner:
         if container.is_one_off or not container.runs:
             self._put(extended)
             return
-        self._put(
-            self._owners.endings.renewed(structs.replace(extended, subject=container.subject))
-            if container.subject != best.subject
-            else extended
-        )
+        if container.subject != best.subject:
+            extended = self._owners.endings.renewed(structs.replace(extended, subject=container.subject))
+        self._put(extended)
         in_use = {each.subject for each in self._seen.containers if not each.is_one_off}
         for claim in own:
             if claim.subject not in in_use and not self._is_held(claim):
@@ -326,10 +348,13 @@ class _Planner:
         named = [volume for volume in volumes if volume.storage is Storage.NAMED]
         is_deleted = bool(named) and not is_in_use and all(map(self._is_gone, named))
         if (is_deleted or len(kept) < len(volumes)) and not self._is_held(claim):
-            self._left_over += kept if is_deleted else []
-            self._reduce(claim, [] if is_deleted else kept)
+            if is_deleted:
+                self._left_over += kept
+                self._reduce(claim, [])
+            else:
+                self._reduce(claim, kept)
         if (current := self._own.get(claim.key)) is not None:
-            current = with_volumes(current, volumes_of(current))  # 0.16 may have stored it
+            current = with_volumes(current, volumes_of(current))  # converts a claim that 0.16 has stored
             self._put(aged(current, self._is_due, is_in_use=is_in_use, has_contact=self._seen.has_contact))
 
     def _is_held(self, claim: Claim) -> bool:
@@ -339,6 +364,7 @@ class _Planner:
         holds the claim for as long as that copy runs.
         """
         marked = {(mark.host, mark.service) for mark in self._owners.outdated()}
+        # ``cut_off_elsewhere`` has the host and service of each losing copy that still runs.
         unmarked = {service for _, service in self._seen.cut_off_elsewhere - marked}
         return bool(self._owners.overruled_by(claim)) or claim.service in unmarked
 
@@ -369,10 +395,12 @@ class _Planner:
         """
         owners = self._owners
         for claim in owners.standing:
-            for other in owners.overruled_by(claim) if claim.host == self._me else ():
+            if claim.host != self._me:
+                continue
+            for other in owners.overruled_by(claim):
                 if other in owners.lost and other in owners.beaten:
                     self._put(ending(other))
-        owners = self._owners
+        owners = self._owners  # now with those ENDED statements
         for own in (*self._mine(ClaimKind.LOST), *self._mine(ClaimKind.ENDED)):
             duplicates = (each for each in self._others if structs.replace(each, host=self._me) == own)
             if not self._is_needed(own, owners) or any(each.host < self._me for each in duplicates):
@@ -381,16 +409,19 @@ class _Planner:
     def _is_needed(self, statement: Claim, owners: DataOwners) -> bool:
         """Whether a LOST or ENDED statement of this host still has an effect."""
         about = statement.about or statement
-        is_member = about.host in self._seen.members
+        is_member = about.host in self._seen.members  # it is in the cluster, reachable or not
         if statement.kind is ClaimKind.LOST and is_member:
             # The host is back, and may restore its claim from the statement.
             return not (owners.endings.of(about) or self._is_due(("back", statement.key), KEPT_AFTER_RETURN))
-        if about.kind is ClaimKind.OUTDATED:  # needed until the copy's host is back under another peer ID
+        if about.kind is ClaimKind.OUTDATED:
+            # Needed until the copy's host is back under another peer ID. The copy's directories then appear
+            # in a mark, or in a claim that is not provisional.
             decided = *owners.outdated(), *(each for each in owners.standing if each.generation >= FIRST)
             known = {location for each in decided for location in each.locations if location.fingerprint}
             return bool(about.locations) and not known >= set(about.locations)
         if statement.kind is ClaimKind.LOST:  # needed until an ENDED statement or an heir replaces the claim
             return about in owners.standing or about in owners.beaten
+        # Only ENDED statements remain.
         if is_member:  # needed until the host has removed the ended claim
             return any(
                 (claim.host, claim.key) == (about.host, about.key) and owners.endings.of(claim)
@@ -409,15 +440,16 @@ class _Planner:
         own = self._own.get(new.key)
         if own is not None and endings.of(own):
             self._drop(own)
-        elif running := [
-            each for each in seen.containers if each.directory and each.runs and each.uses_tulle
-        ]:
+            return
+        # A container has a ``directory`` only if its project's name is generic.
+        running = [each for each in seen.containers if each.directory and each.runs and each.uses_tulle]
+        if running:
             directory = seen.directories.get(running[0].directory)
             locations = (directory.location,) if directory else ()
             self._put(
                 structs.replace(own or endings.renewed(new), detail=running[0].directory, locations=locations)
             )
-        elif own is not None and not own.is_confirmed:
+        elif own is not None and not own.is_confirmed:  # a name that a user has confirmed stays claimed
             # A project whose directory is elsewhere, as with DOCKER_HOST, ends with its containers. The
             # claim stays if other hosts have the name too, because this host's next start would be refused.
             is_abandoned = not seen.containers and len(self._owners.of_kind(ClaimKind.PROJECT)) == 1
@@ -461,7 +493,10 @@ class _Planner:
             self._erased.add(claim.previous_host)
 
     def _is_due(self, key: Hashable, seconds: float) -> bool:
-        """See ``claims.IsDue``. A timer that a plan does not ask about is cancelled."""
+        """A timer: true once successive plans have asked about ``key`` for this long.
+
+        The first call starts the timer, and a plan that does not ask about it cancels it.
+        """
         self._deadlines[key] = self._old_deadlines.get(key, self._now + seconds)
         return self._now >= self._deadlines[key]
 
@@ -474,8 +509,9 @@ def _merged(*groups: Iterable[Volume]) -> list[Volume]:
 def _is_given_up(volume: Volume, containers: Sequence[LocalContainer]) -> bool:
     """Whether a service was recreated without keeping data in a volume. A named volume that it no longer
     mounts stays claimed, because the change may be a mistake."""
-    members = [each for each in containers if not each.is_one_off and not each.is_removed]
+    regular = [each for each in containers if not each.is_one_off and not each.is_removed]
     is_written = any(mount.volume.key == volume.key for each in containers for mount in each.written)
-    if is_written or not any(each.has_run for each in members):
+    if is_written or not any(each.has_run for each in regular):
         return False
-    return volume.storage is not Storage.NAMED or volume.key in scratch_keys(members)
+    # ``scratch_keys``: the volumes that it now uses only for logs, caches or a replica's own data.
+    return volume.storage is not Storage.NAMED or volume.key in scratch_keys(regular)

@@ -38,6 +38,7 @@ def default_bindings(container: Inspected) -> tuple[str, ...]:
     """The host addresses, except the loopback, that Docker has chosen for ports that specify no address."""
     requested, chosen = container.host_config.port_bindings or {}, set[str]()
     for port, bindings in (container.network_settings.ports or {}).items():
+        # "" is a binding without an address. A port from --publish-all has no requested binding, and gets "".
         specified = {binding.host_ip for binding in requested.get(port) or [PortBinding()]}
         if "" in specified:
             chosen |= {binding.host_ip for binding in bindings or ()} - specified
@@ -50,18 +51,22 @@ def is_loopback(address: str) -> bool:
 
 
 def ipv6_ports(settings: NetworkSettings) -> tuple[Published, ...]:
-    """The ports of a container with IPv6. Docker lists each port of a range, so they are joined again."""
+    """A container's ports that are published at IPv6 host addresses; none if the container has no IPv6.
+
+    Docker lists each port of a range separately, so consecutive ports are joined again.
+    """
     if not any(network.ipv6_address for network in (settings.networks or {}).values()):
         return ()
-    bindings = sorted(
-        (protocol, str(IPv6Address(binding.host_ip)), int(binding.host_port), int(number))
-        for port, bound in (settings.ports or {}).items()
-        for number, _, protocol in [port.partition("/")]
-        for binding in bound or ()
-        if protocol in ("tcp", "udp") and _is_forwardable(binding.host_ip) and binding.host_port.isdigit()
-    )
+    bindings: list[tuple[str, str, int, int]] = []
+    for key, bound in (settings.ports or {}).items():
+        number, _, protocol = key.partition("/")  # such as "80/tcp"
+        bindings += [
+            (protocol, str(IPv6Address(binding.host_ip)), int(binding.host_port), int(number))
+            for binding in bound or ()
+            if protocol in ("tcp", "udp") and _is_forwardable(binding.host_ip) and binding.host_port.isdigit()
+        ]
     ports: list[Published] = []
-    for protocol, address, host_port, container_port in bindings:
+    for protocol, address, host_port, container_port in sorted(bindings):
         port = Published(container_port, host_port, address, protocol)
         if ports and _next_after(ports[-1]) == port:
             ports[-1] = msgspec.structs.replace(ports[-1], range=ports[-1].range + 1)

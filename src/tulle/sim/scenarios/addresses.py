@@ -3,6 +3,8 @@
 With ``targets=0``, a host dials only the hosts that ``Connect`` gives it. A container with ``named=False``
 gets no DNS name. ``plan.launch`` starts a container, and ``Start`` a daemon. ``plan.now`` is the time of the
 next step, and may be set back to make steps overlap.
+
+A scenario needs no final check: after its last step, all faults end, and all hosts must agree.
 """
 
 from ipaddress import IPv4Network
@@ -20,15 +22,15 @@ def first_division(plan: Plan) -> None:
     once."""
     size = plan.rng.randrange(2, 7)
     if plan.rng.random() < 0.5:  # the hosts start in a partition
-        plan.settings = Settings(hosts=size)
+        plan.settings = Settings(hosts=size)  # ``split`` needs the hosts before ``cluster`` sets them
         plan.do(Partition(plan.split()))
     plan.cluster(Settings(hosts=size, quorum_of=size, start_spread=plan.rng.choice((0.05, 5.0))))
-    end = plan.now
-    for host in plan.hosts:
+    all_started_at = plan.now
+    for host in plan.hosts:  # most hosts launch a container while the daemons start, or just after that
         if plan.rng.random() < 0.7:
-            plan.now = plan.rng.random() * (end + 1)
+            plan.now = plan.rng.random() * (all_started_at + 1)
             plan.launch(host)
-    plan.now = end
+    plan.now = all_started_at
     for _ in range(plan.rng.randrange(8)):
         plan.wait(plan.rng.random() * 4)
         host = plan.some_host()
@@ -98,16 +100,16 @@ def joining_weave_net(plan: Plan) -> None:
     password = plan.rng.choice((b"secret", None))
     universe = IPv4Network("10.32.0.0/27")
     plan.settings = Settings(hosts=size, targets=0, universe=universe, password=password, weave_net=(first,))
-    lists = plan.rng.choice(("first", "earlier", "others", "all"))  # which peers each host is given
+    variant = plan.rng.choice(("first", "earlier", "others", "all"))
     order = [first, *plan.rng.sample([host for host in plan.hosts if host != first], size - 1)]
     for position, host in enumerate(order[1:], 1):
-        named = {
+        targets_by_variant = {
             "first": order[:1],
             "earlier": order[:position],
             "others": [other for other in order if other != host],
             "all": order,
         }
-        plan.do(Connect(host, tuple(named[lists])))
+        plan.do(Connect(host, tuple(targets_by_variant[variant])))
     spread = plan.rng.choice((0.05, 0.5, 5.0, 15.0))
     for host in order:
         plan.now = plan.rng.random() * spread

@@ -1,7 +1,10 @@
 """Scenarios: hosts are removed or leave.
 
 ``Rmpeer(a, b)`` lets host a take over the address ranges of host b, and ``Reset`` lets a host hand its ranges
-over and leave.
+over and leave. ``Crash`` kills a daemon, and ``End`` stops a container. ``Converge(90)`` gives the hosts 90
+seconds to agree. With ``answered=False``, users' requests may still be waiting then.
+
+A scenario needs no final check: after its last step, all faults end, and all hosts must agree.
 """
 
 from ipaddress import IPv4Network
@@ -113,6 +116,8 @@ def removed_peer_returns(plan: Plan) -> None:
 def donation_in_flight(plan: Plan) -> None:
     """A host ends while it transfers addresses to another one, and is removed: no address has two owners."""
     _busy_cluster(plan, 3)
+    # Host 1 owns about 21 addresses. It gets 22 containers in all, so it must ask another host for more. The
+    # last eight start in quick succession, just before the crash.
     for _ in range(12):
         plan.launch(1)
         plan.wait(0.1)

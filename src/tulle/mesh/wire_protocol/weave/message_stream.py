@@ -1,7 +1,7 @@
 """Frames and encrypts the messages of a TCP connection in Weave Net's protocol, after its key exchange.
 
 Each frame has a length and a body, which is encrypted if there is a key. The first body of each end contains
-its features, all others are messages.
+its *features*, the key-value pairs with which a peer describes itself. All later bodies are messages.
 """
 
 from collections.abc import Callable, Mapping
@@ -25,7 +25,7 @@ MAX_FEATURES = 64 * 1024
 """Maximum bytes in the first frame, because the other end is not authenticated yet."""
 
 MAX_BODY = MAX_FRAME - OVERHEAD
-"""Maximum bytes in a message with its tag."""
+"""Maximum bytes in a body before encryption, including the first byte, which tells a message's kind."""
 
 USE_ONE = "start the new host with the password of the other host, or as `tulle host invite` says there"
 """The remedy in error messages about different passwords."""
@@ -38,10 +38,13 @@ _UNREADABLE = bytes(OVERHEAD)
 end notices that the passwords differ, but learns nothing else."""
 
 _Step = Callable[[], "Features | Message | None"]
+"""Returns None after reading a length, an empty body or a message of an unknown kind."""
 
 
 class MessageStream:
     """Converts between messages and the bytes of one end of a connection.
+
+    ``outbound``: this end has dialled. ``key``: the session key; None on an unencrypted connection.
 
     With ``waits``, this end sends its features only after it has decrypted the other end's features. Any
     message that is encrypted with the password lets an attacker test guesses offline, and an end that waits
@@ -51,9 +54,10 @@ class MessageStream:
     def __init__(
         self, outbound: bool, features: Mapping[str, str], key: bytes | None, waits: bool = False
     ) -> None:
-        self.has_features = False
+        self.has_features = False  # the other end's features have arrived
         self._features = encode_features(dict(features))
         self._waits = waits
+        # Not with encryption, because the length of a compressed message reveals something about its content.
         self._offers_compression = FEATURE in features and key is None
         self._packer: Packer | None = None  # compresses messages, if both ends offer it
         self._unpacker: Unpacker | None = None
@@ -91,10 +95,12 @@ class MessageStream:
         return self._frame(self._packer.pack(body) if self._packer else body)
 
     def accept_secret(self, secret: bytes) -> None:
+        """Key renewal: decrypt with this key from the first received message that uses it."""
         assert self._opener is not None
         self._opener.accept_key(secret)
 
     def send_with_secret(self, secret: bytes) -> None:
+        """Key renewal: encrypt with this key from now on."""
         assert self._sealer is not None
         self._sealer.use_key(secret)
 
@@ -132,7 +138,7 @@ class MessageStream:
         if self._waits:
             self._to_send += self._frame(self._features)
         self.has_features = True
-        self._peer_has_one_transport = "Overlays" not in features.values
+        self._peer_has_one_transport = "Overlays" not in features.values  # an old Weave Net peer
         if self._offers_compression and FEATURE in features.values:
             self._packer, self._unpacker = Packer(), Unpacker()
         self._next(self._read_length, LENGTH_SIZE)

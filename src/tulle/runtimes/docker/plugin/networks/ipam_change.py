@@ -41,6 +41,13 @@ class IpamChange:
     ``replace`` replaces a Docker network by a copy of the cluster's network. It runs under ``lock``, which
     excludes other changes of the engine's networks. Callers of ``prepare`` and ``follow`` must hold that
     lock.
+
+    When a user creates a network, ``prepare`` begins the delays, and ``follow`` then adds the network. A
+    delayed command calls ``_before_start`` or ``_before_compose``, and continues when that call returns.
+
+    A network appears in three forms: ``listed`` is Docker's network as the Engine API lists it, ``record`` is
+    what the driver stores under the same Docker ID, and ``network`` is the cluster's network, whose ID is
+    ``record.network_id``.
     """
 
     def __init__(
@@ -56,8 +63,8 @@ class IpamChange:
         self._starts, self._compose = StartDelay(self._before_start), ComposeDelay(self._before_compose)
         self._unused: dict[str, ListedNetwork] = {}
         """The networks that wait for their first container, by Docker ID."""
-        self._is_prepared = False
-        """Whether a user is creating a network, whose name Docker has not told yet."""
+        self._is_creating = False
+        """True from ``prepare`` to ``follow``: a user is creating a network, whose name is not known yet."""
         self._is_stopping = False
 
     async def prepare(self, engine: Info) -> Sequence[Summary]:
@@ -67,7 +74,7 @@ class IpamChange:
         """
         stopped = [each for each in await self._engine.startable_containers() if each.state != "restarting"]
         self._begin_delays(engine, (container.id for container in stopped))
-        self._is_prepared = True
+        self._is_creating = True
         return stopped
 
     def is_due_now(self, listed: ListedNetwork, stopped: Sequence[Summary]) -> bool:
@@ -82,7 +89,7 @@ class IpamChange:
     def follow(self, engine: Info, networks: Iterable[ListedNetwork]) -> None:
         """Add those of these networks that can get tulle's IPAM driver, and drop the networks that no longer
         can. The delays last as long as any network remains."""
-        self._is_prepared = False
+        self._is_creating = False
         known = self._unused | {listed.id: listed for listed in networks}
         self._unused = {ident: listed for ident, listed in known.items() if self._can_change(listed)}
         if self._unused:
@@ -116,13 +123,14 @@ class IpamChange:
         self._compose.end()
 
     def _serve_waiting(self) -> None:
+        """Both delays use file leases. The kernel's signal does not say at which lease a process waits."""
         self._starts.serve_waiting()
         self._compose.serve_waiting()
 
     def _can_change(self, listed: ListedNetwork) -> bool:
         """Whether a network should get tulle's IPAM driver, and has no running container."""
         record = self._records.find(listed.id)
-        if self._is_stopping or record is None or record.own_ipam:
+        if self._is_stopping or record is None or record.own_ipam:  # ``own_ipam``: it has tulle's already
             return False
         network = self._networks.channel.live.get(record.network_id)
         if network is None or keeps_dockers_ipam(listed, network):
@@ -135,14 +143,14 @@ class IpamChange:
     async def _before_start(self, container_id: str) -> None:
         """Replace the waiting networks of a container that is about to start.
 
-        While ``_is_prepared``, the new network is not in ``_unused`` yet, and may be one of them.
+        While ``_is_creating``, the new network is not in ``_unused`` yet, and may be one of them.
         """
-        if not (self._unused or self._is_prepared):
+        if not (self._unused or self._is_creating):
             return
         names = {
             name for each in await self._engine.containers_among([container_id]) for name in each.networks
         }
-        if not self._is_prepared and all(listed.name not in names for listed in self._unused.values()):
+        if not self._is_creating and all(listed.name not in names for listed in self._unused.values()):
             return
         async with self._lock:  # also keeps this container waiting while another causes a replacement
             await self._replace_if_free([each for each in self._unused.values() if each.name in names])
@@ -164,7 +172,11 @@ class IpamChange:
                 await self._replace(listed, self._networks.channel.live[network_id])
 
     def _is_free(self, listed: ListedNetwork, containers: Sequence[Summary], all_names: set[str]) -> bool:
-        """Whether no container has the network's ID, and none can start on it during the replacement."""
+        """Whether no container has the network's ID, and none can start on it during the replacement.
+
+        ``all_names`` are the names of the engine's networks. Any other reference to a network is an ID, or a
+        prefix of one.
+        """
         if listed.id.startswith(tuple(id_references(containers, all_names))):
             return False  # a container was created with its ID
         if any(listed.name in each.networks and not self._starts.holds(each.id) for each in containers):
