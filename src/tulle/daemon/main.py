@@ -120,10 +120,11 @@ async def _run(options: LaunchOptions, background: bool) -> bool:
     gc.enable()  # ``__main__`` has disabled it for the imports
     # Periodic checks run at this fraction of a second, so that daemons on one machine do not wake together.
     Check.phase = asyncio.get_running_loop().time() % 1
-    ready = asyncio.Event()
-    heartbeat = asyncio.ensure_future(
-        Check("the report to systemd", partial(report_life, ready, workers.works)).finish()
-    )
+    ready = asyncio.Event()  # ``run_daemon`` sets it when the start is complete
+    # This feeds systemd's watchdog as long as the worker threads make progress. ``finish`` runs the function,
+    # and runs it again after an error.
+    watchdog_check = Check("the report to systemd", partial(report_life, ready, works=workers.works))
+    heartbeat = asyncio.ensure_future(watchdog_check.finish())
     daemon = asyncio.ensure_future(run_daemon(options, ready))
     until_ready = asyncio.ensure_future(ready.wait())
 
@@ -141,6 +142,7 @@ async def _run(options: LaunchOptions, background: bool) -> bool:
         daemon.cancel()
         await asyncio.wait({daemon})
         raise
+    # The start is over: it was aborted, or it has failed (``await daemon`` raises), or the daemon is ready.
     until_ready.cancel()
     if daemon.cancelled():  # by ``abort_start``
         heartbeat.cancel()

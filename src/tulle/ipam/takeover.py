@@ -41,7 +41,7 @@ OWNERS_TIMEOUT = 5.0
 
 
 class TakenOver(msgspec.Struct, frozen=True):
-    """Result of a takeover. ``unasked``: owners that could not be asked."""
+    """Result of a takeover. ``unasked``: owners that were unreachable, or did not respond."""
 
     peer: PeerName
     ranges: tuple[Range, ...]
@@ -58,8 +58,8 @@ class _PendingTakeover:
     ticket: int
     peer: PeerName
     force: bool
-    others_deadline: float  # for peers without ranges; once it has passed, it is set to ``owners_deadline``
-    owners_deadline: float  # for peers that own ranges
+    deadline: float  # at first after ``OTHERS_TIMEOUT``; extended if an owner is still silent then
+    owners_deadline: float  # after ``OWNERS_TIMEOUT``: the extended deadline
     unanswered: set[PeerName] = field(default_factory=set)  # the peers whose ring has not arrived
     in_use: dict[PeerName, Iterable[int]] = field(default_factory=dict)  # see ``in_use_received``
 
@@ -79,7 +79,8 @@ class Takeovers:
         in_use: Callable[[], Iterable[int]],
     ) -> None:
         """``ask`` requests a peer's ring, ``ownership_changed`` is called after ranges changed owners, and
-        ``in_use`` returns the addresses that are in use here but owned by others.
+        ``in_use`` returns the addresses that are in use here but owned by others. ``journal`` responds to the
+        operator's request, which a ``ticket`` identifies.
         """
         self._owned, self._peers, self._journal = owned, peers, journal
         self._ask, self._ownership_changed, self._in_use = ask, ownership_changed, in_use
@@ -95,7 +96,9 @@ class Takeovers:
         if self._closed is not None:
             self._journal.refuse(ticket, self._closed)
             return
-        takeover = _PendingTakeover(ticket, peer, force, now.mono + OTHERS_TIMEOUT, now.mono + OWNERS_TIMEOUT)
+        takeover = _PendingTakeover(
+            ticket, peer, force, deadline=now.mono + OTHERS_TIMEOUT, owners_deadline=now.mono + OWNERS_TIMEOUT
+        )
         if self._refuse_without_force(takeover):
             return
         takeover.unanswered = set(self._peers.reachable) - {peer}
@@ -153,13 +156,14 @@ class Takeovers:
 
     def next_deadline(self) -> float:
         """When the next takeover has waited long enough."""
-        return min((takeover.others_deadline for takeover in self._pending), default=float("inf"))
+        return min((takeover.deadline for takeover in self._pending), default=float("inf"))
 
     def _recipient(self, takeover: _PendingTakeover, unasked: Iterable[PeerName]) -> PeerName:
         """The peer that gets the ranges. Peers that remove the same host should choose alike."""
         ephemeral = self._peers.ephemeral
         if takeover.peer in ephemeral.known and ephemeral.coordinator is not None:
-            return ephemeral.coordinator  # it may be reclaiming the same blocks at this moment
+            # The coordinator reclaims the blocks of all ephemeral hosts, and may be doing so right now.
+            return ephemeral.coordinator
         owners = self._owned.ring.owners.difference(unasked, {takeover.peer}, ephemeral.known)
         # Take the nearest peer ID by XOR. All peers agree on it, and it differs between lost peers.
         return min(owners, key=lambda owner: owner ^ takeover.peer, default=self._owned.me)
@@ -179,20 +183,18 @@ class Takeovers:
         """Finish the takeovers that have all rings, or have waited long enough."""
         for takeover in list(self._pending):
             silent_owners = takeover.unanswered & self._owned.ring.owners
-            if (
-                not takeover.unanswered
-                or (now.mono >= takeover.others_deadline and not silent_owners)
-                or now.mono >= takeover.owners_deadline
-            ):
+            is_due = now.mono >= takeover.deadline
+            has_timed_out = (is_due and not silent_owners) or now.mono >= takeover.owners_deadline
+            if not takeover.unanswered or has_timed_out:
                 self._finish(takeover, silent_owners, now)
-            elif now.mono >= takeover.others_deadline:
-                takeover.others_deadline = takeover.owners_deadline
+            elif is_due:  # an owner is silent, and gets more time
+                takeover.deadline = takeover.owners_deadline
 
-    def _finish(self, takeover: _PendingTakeover, silent: set[PeerName], now: Instant) -> None:
+    def _finish(self, takeover: _PendingTakeover, silent_owners: set[PeerName], now: Instant) -> None:
         self._pending.remove(takeover)
-        if self._refuse_without_force(takeover):
+        if self._refuse_without_force(takeover):  # again: the received rings may show that it owns ranges
             return
-        unasked = sorted({*self._unreachable_owners(takeover.peer), *silent})
+        unasked = sorted({*self._unreachable_owners(takeover.peer), *silent_owners})
         recipient = self._recipient(takeover, unasked)
         ranges = self._owned.transfer(takeover.peer, recipient, self._users(takeover))
         self._journal.answer(takeover.ticket, TakenOver(takeover.peer, tuple(ranges), tuple(unasked)))
@@ -201,5 +203,6 @@ class Takeovers:
 
     def _users(self, takeover: _PendingTakeover) -> dict[int, PeerName]:
         """Which peer uses which address; if two use the same address, the lower peer ID wins."""
-        users = {**takeover.in_use, self._owned.me: self._in_use()}
-        return {address: peer for peer in sorted(users, reverse=True) for address in users[peer]}
+        used_by = {**takeover.in_use, self._owned.me: self._in_use()}
+        lowest_last = sorted(used_by, reverse=True)  # later entries overwrite earlier ones
+        return {address: peer for peer in lowest_last for address in used_by[peer]}

@@ -2,8 +2,9 @@
 
 - A host was revoked: a warning.
 - A revocation is *overruled*, which means void because its author was revoked too: a warning.
-- The set of former members has changed: ``FormerMembers``. Hosts that left voluntarily are not in that set,
-  unless they are revoked. If this host is revoked itself, the set has all other hosts.
+- The set of expelled and removed hosts has changed: ``FormerMembers``, on which the node closes their
+  connections and drops their frames. Hosts that left voluntarily are not in that set, unless they are
+  revoked. If this host is revoked itself, the set has all other hosts.
 - The password has changed: ``PasswordChanged``.
 """
 
@@ -14,7 +15,12 @@ from tulle.mesh.peername import PeerName
 
 
 class ChangeReporter:
-    """Compares the members and the password with what it last reported. ``name``: this host's peer ID."""
+    """Compares the members and the password with what it last reported.
+
+    ``store`` has the members, and collects the events. The gatekeeper ``members`` is used only for its
+    passwords: ``given`` at launch, ``changed_password`` from gossip, and the current ``password``. ``name``
+    is this host's peer ID.
+    """
 
     def __init__(self, members: Gatekeeper, store: StatementStore, name: PeerName) -> None:
         self._members, self._store, self._name = members, store, name
@@ -31,7 +37,8 @@ class ChangeReporter:
     def report(self) -> None:
         """Append an event or a log line to the store for each change since the last call."""
         view, password = self._store.view, self._members.password
-        revoked = view.sets.revoked  # this and ``overruled`` map a host's key to the key of its revoker
+        # ``revoked`` and ``overruled`` map a host's public key to the key of its revoker.
+        revoked = view.sets.revoked
         for key in sorted(revoked.keys() - self._revoked):
             who, by = self._store.label(key), self._store.label(revoked[key])
             self._store.log("warning", f"{who} was revoked by {by}")
@@ -41,12 +48,14 @@ class ChangeReporter:
             who, by = self._store.label(key), self._store.label(overruled[key])
             self._store.log("warning", f"{who} stays a member: {by} revoked it, but was revoked itself")
         self._overruled = frozenset(overruled)
-        all_names = frozenset(host.name for host in view.hosts.values())
+
+        all_peer_ids = frozenset(host.name for host in view.hosts.values())
         is_revoked_itself = self._store.own.public in revoked
-        former_members = (all_names if is_revoked_itself else view.former_members) - {self._name}
+        former_members = (all_peer_ids if is_revoked_itself else view.former_members) - {self._name}
         if former_members != self._former:
             self._former = former_members
             self._store.events.append(FormerMembers(former_members))
+
         if password != self._password:
             self._password = password
             self._store.events.append(PasswordChanged())

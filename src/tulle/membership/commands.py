@@ -1,6 +1,13 @@
 """The operator's commands that change the members, the password and the join tokens.
 
-Each checks that this host may give the command, and publishes the statements for it.
+Each checks that this host may give the command, and publishes the statements for it. A ``key`` is a public
+host key, and a ``name`` is a peer ID. The store's ``view`` is the membership that follows from all
+statements:
+
+    present        the keys of the permanent hosts that are members now
+    keys           the same keys, by peer ID
+    ephemeral      the ephemeral hosts with their leases, by peer ID
+    descriptions   what each host has published about itself, by key
 """
 
 from collections.abc import Sequence
@@ -29,7 +36,11 @@ NOT_PERMANENT = "this host is ephemeral and cannot change who is in the cluster;
 
 
 class MemberCommands:
-    """``host`` knows whether this host is a member, and ``name`` is this host's peer ID."""
+    """Carries out the commands on this host, whose peer ID is ``name``.
+
+    The gatekeeper ``host`` knows whether this host is a member. It also has this host's ``description``, and
+    the ``sponsor`` that publishes and ends the leases of ephemeral hosts.
+    """
 
     def __init__(
         self,
@@ -65,8 +76,10 @@ class MemberCommands:
         revocations.
         """
         revoking = self.revoking(key, since, owner)
-        if not revoking.is_allowed:  # an expelled host may still revoke the junior host that expelled it
-            self._must_be_member()
+        # Membership is not always needed: the owner key suffices, and an expelled host may still revoke the
+        # host that expelled it, if that host joined later.
+        if not revoking.is_allowed:
+            self._must_be_member()  # raises the error that says why this host is not a member
         if password == self._passwords.password:
             raise UserError("this password is the current one, which the revoked host knows: choose another")
         revoking.carry_out()
@@ -78,7 +91,7 @@ class MemberCommands:
     def set_founders(self, order: Sequence[bytes], at: int) -> None:
         """Record that these hosts founded the cluster in this order, at this Unix time in milliseconds."""
         self._store.seniority.set_founders(order, at)
-        self._store.changed(sets=True)
+        self._store.changed(sets=True)  # recompute the members, because seniority decides between revocations
 
     def set_owner(self, public: bytes) -> None:
         """Announce an owner key, which outranks all hosts. Raises UserError."""
@@ -100,7 +113,7 @@ class MemberCommands:
                 409,
             )
         seniority.set_owner(public)
-        self._store.learn()
+        self._store.learn()  # also passes on the events that ``seniority`` has queued
 
     def invite(self, seconds: int, now: Instant, reusable: bool = False, lease: int = 0) -> Invitation:
         """Create a join token that is valid for ``seconds``. Raises UserError on a former member.
@@ -147,7 +160,11 @@ class MemberCommands:
             )
 
     def remove(self, name: PeerName) -> None:
-        """Remove a host that no longer exists or has lost its key, until a member admits it again."""
+        """Remove a host that no longer exists or has lost its key, until a member admits it again.
+
+        For an ephemeral host, this ends its lease. Nothing happens if the peer ID is unknown or is this
+        host's own, or if this host is not a member.
+        """
         key = self._store.view.keys.get(name)
         if key is not None and key != self._store.own.public:
             self.remove_key(key)
@@ -162,7 +179,7 @@ class MemberCommands:
     def leave(self) -> None:
         """Publish that this host leaves the cluster."""
         self._host.description.has_left = True
-        if not self._host.is_ephemeral:
+        if not self._host.is_ephemeral:  # an ephemeral host sends its description to its sponsor instead
             self._host.description.publish()
             self._remove(self._store.own.public)
 
@@ -180,10 +197,10 @@ class MemberCommands:
         one.
         """
         store = self._store
-        versions = [statement.version for statement in store.of(HOST) if statement.signer == key]
+        description_versions = [statement.version for statement in store.of(HOST) if statement.signer == key]
         number = times_removed(store.statements, self._store.view.sets.members, key) + 1
-        removal = Removal(max(versions, default=0), min(number, MAX_REMOVALS))
-        store.make_statement(REMOVAL, key, write(removal))
+        removal = Removal(version=max(description_versions, default=0), number=min(number, MAX_REMOVALS))
+        store.make_statement(REMOVAL, slot=key, body=write(removal))
 
     def _must_be_member(self) -> None:
         self.require_permanent()

@@ -6,6 +6,10 @@ body says what its slot is.
 
 A *mark* is the first 12 bytes of a host key, and it is infeasible to create another key with the same mark. A
 list of hosts is stored as their concatenated marks. A field ``name`` is a peer ID.
+
+Some statements, such as admissions, are valid after a revocation only if they show that their signer knew of
+it. Their field ``knew`` has the concatenated ids (``action_id``) of the valid revocations that the signer
+knew. If it is empty, as in old statements, ``after`` is read instead: the marks of the revoked hosts.
 """
 
 from collections.abc import Iterable, Mapping
@@ -52,9 +56,9 @@ class Admission(msgspec.Struct, frozen=True, array_like=True):
     """The signer admits the host whose key is the slot, which has proved the password or a join token."""
 
     name: int
-    after: bytes = b""  # the marks of the hosts that were revoked before; read only if ``knew`` is empty
+    after: bytes = b""  # the old form of ``knew``
     invitation: bytes = b""  # the public key of the join token, if one was used
-    knew: bytes = b""  # the ids of the valid revocations that the signer knew
+    knew: bytes = b""
     at: int = 0  # Unix time in seconds
     removals: int = 0  # how often the host was removed; the admission undoes these removals
     inviter: bytes = b""  # the key of the host that created the join token
@@ -69,7 +73,7 @@ class Offer(msgspec.Struct, frozen=True, array_like=True):
     ``reusable``.
 
     Each host accepts it for ``seconds`` after it has received this statement, and at most until the Unix time
-    ``end``. ``after`` and ``knew``: see ``Admission``.
+    ``end``.
 
     With a ``lease`` in seconds, the token is for ephemeral hosts, and the statement's kind is
     ``EPHEMERAL_INVITATION``. The slot is one of the signer's numbered slots for tokens.
@@ -85,14 +89,16 @@ class Offer(msgspec.Struct, frozen=True, array_like=True):
 
 
 class TokenEnd(msgspec.Struct, frozen=True, array_like=True):
-    """Ends the join token with the key ``public``. The host ``used_by`` has used it; b"": it was cancelled.
+    """Invalidates the join token with the key ``public``, in one of three ways:
 
-    The slot is the signer of the token's ``Offer``, followed by the offer's slot, so this statement lasts as
-    long as the offer. The admission alone could not record the use, because an admission can be replaced, and
-    is forgotten with its host.
+    - With ``used_by``, the host with that key has used it. The admission alone could not record the use,
+      because an admission can be replaced, and is forgotten with its host.
+    - With neither ``used_by`` nor ``revokes``, it was cancelled.
+    - With ``revokes``, its ephemeral hosts are expelled too. ``public`` may then also be the host key of a
+      single ephemeral host.
 
-    ``revokes``: the token's ephemeral hosts are expelled too. The slot is then ``public``, which may also be
-    the host key of a single ephemeral host.
+    With ``revokes``, the slot is ``public``. Otherwise it is the signer of the token's ``Offer``, followed by
+    the offer's slot, so this statement lasts as long as the offer.
     """
 
     public: bytes
@@ -150,10 +156,7 @@ class Adoption(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Revocation(msgspec.Struct, frozen=True, array_like=True):
-    """The host whose key is the slot is revoked. ``stay``: marks of the remaining members.
-
-    ``knew``: see ``Admission``.
-    """
+    """The host whose key is the slot is revoked. ``stay``: marks of the remaining members."""
 
     name: int
     nickname: str
@@ -176,7 +179,7 @@ class Removal(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Password(msgspec.Struct, frozen=True, array_like=True):
-    """A new password. The slot is empty, and the version is its generation.
+    """A new password. The slot is empty, and the statement's version is the password's generation.
 
     The password is encrypted with a random key, and that key is encrypted once for each member.
     """
@@ -186,7 +189,7 @@ class Password(msgspec.Struct, frozen=True, array_like=True):
     public: bytes  # the one-time public key that members need to decrypt their share
     sealed: bytes  # the encrypted password
     shares: bytes  # for each member: its mark, and the random key, encrypted for that member
-    knew: bytes = b""  # see ``Admission``
+    knew: bytes = b""
 
 
 def known_revocations(content: Admission | Offer | Password) -> Marks:
@@ -221,6 +224,7 @@ def _decoded(statement: Statement, kind: type[msgspec.Struct]) -> msgspec.Struct
 
 
 def _without_impossible_time(found: msgspec.Struct) -> msgspec.Struct:
+    """Reset an out-of-range Unix time to the field's default. The statement itself stays valid."""
     if isinstance(found, Admission) and not is_time(found.at):
         return msgspec.structs.replace(found, at=0)
     if isinstance(found, Offer) and not is_time(found.end):
@@ -250,16 +254,17 @@ def split(listed: bytes, size: int = MARK_SIZE) -> list[bytes]:
 
 
 def _is_valid(found: msgspec.Struct, statement: Statement) -> bool:
+    """Whether the fields of a decoded body, and the statement's slot, have valid sizes and values."""
     match found:
-        case Host(name, nickname, _, _, values):
+        case Host(name=name, nickname=nickname, values=values):
             few = len(values) <= MAX_VALUES
             small = all(len(key) <= MAX_TEXT and len(value) <= MAX_VALUE for key, value in values.items())
             return is_peer(name) and _is_text(nickname) and few and small and not statement.slot
-        case Admission(name, after, invitation, knew, _, removals):
+        case Admission(name=name, after=after, invitation=invitation, knew=knew, removals=removals):
             fits = len(after + knew) % MARK_SIZE == 0 and len(invitation) in (0, PUBLIC_SIZE)
             fits = fits and 0 <= removals <= MAX_REMOVALS
             return is_peer(name) and fits and len(statement.slot) == PUBLIC_SIZE
-        case Offer(public, _, after, knew):
+        case Offer(public=public, after=after, knew=knew):
             fits = len(after + knew) % MARK_SIZE == 0 and len(public) == PUBLIC_SIZE
             return fits and _has_valid_times(found, statement.kind)
         case Lease(name, key, seconds, token, inviter):
@@ -268,7 +273,7 @@ def _is_valid(found: msgspec.Struct, statement: Statement) -> bool:
         case Revocation(name, nickname, stay, knew):
             fits = len(stay + knew) % MARK_SIZE == 0 and len(statement.slot) == PUBLIC_SIZE
             return is_peer(name) and _is_text(nickname) and fits
-        case Removal(_, number):
+        case Removal(number=number):
             return len(statement.slot) == PUBLIC_SIZE and 0 <= number <= MAX_REMOVALS
         case Password(ident, after):
             return len(ident) == IDENT_SIZE and len(after) % MARK_SIZE == 0 and not statement.slot

@@ -3,6 +3,8 @@
 A rule names senders: containers by a name, addresses, or ``outside``. ``permits`` turns rules into what the
 kernel compares packets with (``host/bpf/rules.h``).
 
+The word ``nobody`` stands for an empty list of rules.
+
 A sender is *outside* if its packets enter the container network through a host instead of from a container: a
 host's process, a client of a published port, or a VPN client.
 """
@@ -45,7 +47,12 @@ _SENTENCE_WORD = re.compile(
     "from|to|on|in|at|via|for|if|and|or|but|not?|only|except|unless|ports?|proto|tcp|udp|allow|deny"
 )
 """Between spaces, these show that a user has written a sentence instead of a list of names."""
-_OUTSIDE_FROM = re.compile(rf"(?<![^\s,]){OUTSIDE}(:[^\s,]+(?:,[0-9][^\s,.]*(?![^\s,]))*)?\s+from\s+")
+_OUTSIDE_FROM = re.compile(
+    rf"(?<![^\s,]){OUTSIDE}"  # at the start of a word
+    r"(:[^\s,]+"  # ":80"
+    r"(?:,[0-9][^\s,.]*(?![^\s,]))*)?"  # ",443": whole words that begin with a digit, but are not addresses
+    r"\s+from\s+"
+)
 """Matches "outside:80,443 from ". Its group has the ports, with the colon."""
 _FORMS = "write web, web:5432, 10.9.0.0/24:53/udp or outside:443"
 
@@ -131,16 +138,24 @@ def parse_rules(text: str) -> Rules:
     # Remove the spaces around colons, so that "web: 80" is one word.
     text = ":".join(part.strip() for part in without_comments(text).lower().split(":"))
     if match := _OUTSIDE_FROM.search(text):
-        # "outside:80 from 198.51.100.0/24" probably means "198.51.100.0/24:80".
-        before, _ = _parse_list(text[: match.start()])
-        sources, _ = _parse_list(text[match.end() :])
-        outside = _checked(_parse_list(f"{OUTSIDE}{match[1] or ''}")[0])
-        narrowed = (_limited_to(source, outside) if not source.ports else [source] for source in sources)
-        raise AmbiguousRules(text[match.start() :], _checked([*before, *chain(*narrowed)]))
+        raise AmbiguousRules(text[match.start() :], _probably_meant(text, match))
     found, ambiguous = _parse_list(text)
     if ambiguous:
         raise AmbiguousRules(ambiguous, _checked(found), wider=ambiguous.replace(",", ", "))
     return _checked(found)
+
+
+def _probably_meant(text: str, outside_from: re.Match[str]) -> Rules:
+    """Read "db, outside:80 from 198.51.100.0/24" as "db, 198.51.100.0/24:80".
+
+    The senders after "from" get the ports of "outside", unless they have their own.
+    """
+    before, _ = _parse_list(text[: outside_from.start()])
+    sources, _ = _parse_list(text[outside_from.end() :])
+    outside_rules, _ = _parse_list(f"{OUTSIDE}{outside_from[1] or ''}")
+    outside = _checked(outside_rules)
+    narrowed = ([source] if source.ports else _limited_to(source, outside) for source in sources)
+    return _checked([*before, *chain(*narrowed)])
 
 
 def _parse_list(text: str) -> tuple[list[Rule], str]:
@@ -166,7 +181,15 @@ def _parse_list(text: str) -> tuple[list[Rule], str]:
 
 
 def _parse_group(group: str, found: list[Rule]) -> bool:
-    """Append the rules of a group to ``found``, and return whether the group is ambiguous."""
+    """Append the rules of a group to ``found``, and return whether the group is ambiguous.
+
+    For example, ``a,b:80,443,c`` is read like this:
+
+        a       waits in ``portless``
+        b:80    moves a to ``sharing``, and appends a:80 and b:80
+        443     is a further port of the last rule: appends a:443 and b:443
+        c       waits in ``portless``, and is appended at the end, with all ports
+    """
     is_ambiguous = False
     portless: list[Rule] = []  # the senders without ports since the last sender with ports
     sharing: list[Rule] = []  # the senders that share the ports of the last rule
@@ -184,7 +207,9 @@ def _parse_group(group: str, found: list[Rule]) -> bool:
             sharing, portless = portless, []
         is_ambiguous |= bool(sharing)
         found += [*(rule._replace(who=sender.who) for sender in sharing), rule]
-        if len(found) > MAX_RULES_LENGTH:  # shared ports multiply: each sender gets a rule for each
+        # Shared ports multiply: each sender gets a rule for each. Only then can there be more rules than
+        # characters, so stop early. ``_checked`` applies the exact limit, after it has removed duplicates.
+        if len(found) > MAX_RULES_LENGTH:
             raise UserError(f"the rules name more than {MAX_PORTS} ports; a name alone allows all")
     found += portless
     return is_ambiguous
@@ -305,7 +330,8 @@ def permits(
         uses = [(PING, 0), *(ports or [(ANY, 0)])]
         senders = set(_senders(rule, endpoint, addresses))
         # A name or single address can be a VPN client's. A network's subnet stands only for its containers.
-        senders |= {(True, first, 32) for _, first, length in senders if length == 32 and is_outside(first)}
+        single_addresses = [first for _, first, length in senders if length == 32]
+        senders |= {(True, address, 32) for address in single_addresses if is_outside(address)}
         if len(entries) + len(uses) * len(senders) > MAX_PERMITS:
             left_out.append(rule)
             continue
@@ -321,7 +347,7 @@ def accepts(
 
     ``sender`` is None for an IPv6 address that tulle did not assign.
     """
-    address = int(sender or _EVERYBODY.broadcast_address)
+    address = int(sender or _EVERYBODY.broadcast_address)  # ``NO_ADDRESS`` in the kernel
     return any(
         permit.outside == outside
         and (permit.protocol, permit.port) in ((ANY, 0), (protocol, port))
@@ -344,11 +370,13 @@ def _senders(
         yield from ((False, address, 32) for address in addresses(rule.who))
     else:
         network = endpoint.network
-        own = [network.range] if network.isolated else [address.network for address in endpoint.addresses]
+        own_subnets = (
+            [network.range] if network.isolated else [address.network for address in endpoint.addresses]
+        )
         # With a ``gateway``, a container may be a router, and so send from any address.
         from_containers = _EVERYBODY if network.gateway else network.range
         if subnet.overlaps(from_containers):
             common = subnet if subnet.subnet_of(from_containers) else from_containers
             yield False, int(common.network_address), common.prefixlen
-        if not any(map(subnet.subnet_of, own)):
+        if not any(map(subnet.subnet_of, own_subnets)):
             yield True, int(subnet.network_address), subnet.prefixlen

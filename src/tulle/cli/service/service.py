@@ -9,6 +9,9 @@ them apart:
 - ``manages``: the command's control socket is the service's.
 - ``runs_daemon``: in addition, the service has started the daemon on that socket.
 - ``is_own_process``: a daemon's process belongs to this installation.
+
+The ``session`` has the command's global options, such as ``--socket``, and its API client. ``program`` is the
+path of the executable that runs this command; in the Debian package, it is ``PACKAGED``.
 """
 
 import os
@@ -117,13 +120,13 @@ def install(
     if has_docker and not systemctl.is_masked(_DOCKER_RESPONDER):
         systemctl.run("reset-failed", "tulle-docker.*")
         # The responder may still be active although its unit file was removed. It has then lost its sockets.
-        if installed is None:
+        if installed is None:  # there were no units before step 2
             systemctl.must("try-restart", _DOCKER_RESPONDER)
         systemctl.must("enable", "--quiet", "--now", _DOCKER_RESPONDER)
     systemctl.set_enabled(True)
     with _without_credentials() if unauthenticated else nullcontext():
         systemctl.restart()
-    connect_forgotten(session.client, peers)
+    connect_forgotten(session.client, peers)  # undoes an earlier `host forget` of these addresses
 
 
 @contextmanager
@@ -172,6 +175,7 @@ def adopt_settings(session: Session) -> None:
     if session.client.is_running() and not runs_daemon(session):
         return  # the service has not started the running daemon
     variables = service_settings.effective_variables()
+    # The paths that the user has ``given`` take precedence.
     if "socket" not in session.given:
         session.socket = configured_path(variables, "socket") or session.socket
     if "state_dir" not in session.given:
@@ -252,8 +256,9 @@ def uninstall() -> None:
             systemctl.stop()
         # If Docker still has tulle networks, it would hang without a driver for them. The responder then
         # keeps running until the next boot.
-        now = [] if fail_fast_file.exists("tulle") else ["--now"]
-        systemctl.run("disable", "--quiet", *now, _DOCKER_RESPONDER)
+        has_docker_networks = fail_fast_file.exists("tulle")  # tulle's file in /etc/docker/plugins
+        stop_too = [] if has_docker_networks else ["--now"]
+        systemctl.run("disable", "--quiet", *stop_too, _DOCKER_RESPONDER)
         if program != str(PACKAGED):
             _remove_written_units()
             systemctl.run("daemon-reload")
@@ -358,6 +363,7 @@ def _executable_of_unit() -> str | None:
 
 
 def _replaceable_units() -> list[str]:
+    """The units in ``WRITTEN_UNITS`` that are missing, or unchanged since tulle wrote them."""
     names = (unit.name for unit in (files("tulle") / "systemd").iterdir())
     return replaceable(WRITTEN_UNITS, names, PACKAGED)
 

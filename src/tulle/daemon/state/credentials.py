@@ -2,6 +2,10 @@
 
 A host of an encrypted cluster never starts without credentials. A new host starts without them only with
 ``--unauthenticated``.
+
+There are two sources of a password. The options have the ``given`` one, and the state directory has a
+password file. A host with a join token or a stored membership, or a Kubernetes node, needs neither. Any other
+host takes the first of the two that the cluster has not replaced.
 """
 
 from collections.abc import Sequence
@@ -51,8 +55,8 @@ def credentials(options: LaunchOptions, records: Sequence[Record]) -> Credential
     UserError if a file cannot be read, or the password file is empty.
     """
     given = options.password.encode() if options.password else None
-    # A host needs no password if it has a join token, is a Kubernetes node, or has a stored membership.
-    if options.invitation is not None or options.kubernetes or was_encrypted(records):
+    needs_no_password = options.invitation is not None or options.kubernetes or was_encrypted(records)
+    if needs_no_password:
         return Credentials(given)
     if given is not None and not _was_replaced(given, options, records):
         return Credentials(given)
@@ -76,7 +80,8 @@ def require_credentials(options: LaunchOptions, records: Sequence[Record] = ()) 
     Also raises what ``credentials`` raises.
     """
     if credentials(options, records) is None and not options.unauthenticated:
-        for_host = _NOT_SET_UP if NOT_SET_UP in records else _HOST_IS_NEW
+        ran_without_setup = NOT_SET_UP in records  # 0.15 stored this after a start without credentials
+        for_host = _NOT_SET_UP if ran_without_setup else _HOST_IS_NEW
         raise NoCredentials(_PLUGIN_IS_NEW if options.plugin_v2 else for_host)
 
 
@@ -85,7 +90,7 @@ def _was_replaced(password: bytes, options: LaunchOptions, records: Sequence[Rec
 
     This does not apply while the host moves to another cluster.
     """
-    if destination_of(records) is not None:
+    if destination_of(records) is not None:  # the cluster to which it moves
         return False
     try:
         return safeguards.digest(password) in safeguards.replaced_passwords(options.state_dir)

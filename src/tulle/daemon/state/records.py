@@ -43,6 +43,8 @@ def _deny_all(record: Record) -> bytes:
 
 
 # Each ``RecordKind`` has the kind, a function that validates a record, and what its loss means for the user.
+# With ``key``, it applies to only that record. ``substitute`` makes the replacement for a damaged record. A
+# record that is ``of_cluster`` is dropped when this host joins another cluster.
 KINDS = (
     *CORE_KINDS,
     *OLD_KINDS,
@@ -109,9 +111,10 @@ def load_records(store: Store) -> list[Record]:
     records = store.load()
     changes, notes = _repairs(records)
     # A host that was moving to another cluster, but has lost the destination, returns to its former cluster.
-    if is_stranded(repaired := _changed(records, changes)):
+    repaired = _changed(records, changes)
+    if is_stranded(repaired):
         changes += return_to_former(repaired)
-    changes += migrate(_changed(records, changes))
+    changes += migrate(_changed(records, changes))  # converts the records of earlier releases
     if len(notes) > MAX_REPORTED:
         notes[MAX_REPORTED:] = [
             f"{len(notes) - MAX_REPORTED} more stored records are damaged; check the disk"

@@ -6,21 +6,25 @@ import msgspec
 class PasswordChange(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """All hosts get a new password, which is in ``password_file`` on each.
 
-    Revoking an ephemeral host changes no password, so ``password_file`` is empty. The fields from ``guests``
-    on are only for ``revoke``.
+    This is the response to ``rotate`` and ``revoke``. Revoking an ephemeral host changes no password, so
+    ``password_file`` is empty.
     """
 
     password_file: str
     outdated: list[str]  # hosts that have not received the password yet
     disconnected: list[str]  # hosts without a key, which must be launched again with the new password
     overtaken: bool = False  # another password is in force, which was set on another host at the same time
-    tokens: list[str] = []  # the IDs of the join tokens that end
+    tokens: list[str] = []  # the IDs of the join tokens that are invalidated
+    # Only for ``revoke``:
     guests: list[str] = []  # hosts that only the revoked host admitted, and that stay
     excluded: list[str] = []  # hosts that are expelled with the revoked host
-    restored: list[str] = []  # hosts that are members again
+    restored: list[str] = []  # hosts that the revoked host had expelled, and that are members again
     kept_out: list[str] = []  # hosts that the revoked host had expelled, and that stay out
     suspects: dict[str, str] = {}  # the names, by fingerprint, of hosts that may have used the password
-    senior: bool = False  # the revoked host joined earlier or admitted this host, and no owner key was used
+    senior: bool = False
+    """The revoked host could expel this host in return: it joined earlier or admitted this host, and no owner
+    key was used.
+    """
 
 
 class LockTerms(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -41,7 +45,8 @@ class LockTerms(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 class LockedHost(msgspec.Struct, frozen=True):
     """A member of the encrypted cluster. ``name`` is its peer ID, and ``nickname`` its host name.
 
-    ``address``: where it was reached last; "" if that is not known. ``off``: it joins when it returns.
+    ``address``: where it was reached last; "" if that is not known. ``off``: it is not running or not
+    reachable now, and joins when it returns.
     """
 
     name: str
@@ -51,20 +56,20 @@ class LockedHost(msgspec.Struct, frozen=True):
 
 
 class Locked(msgspec.Struct, frozen=True):
-    """``members``: the hosts of the encrypted cluster, this host first. ``outside``: others, and why they
-    cannot be members. ``left_out``: the hosts that the user excluded. ``blocked``: between which members no
-    encrypted traffic passes.
-    """
+    """The result of encrypting a cluster, or its preview. The strings are lines for the user."""
 
-    members: list[LockedHost]
-    outside: list[str]
-    left_out: list[str]
-    blocked: list[str] = []
+    members: list[LockedHost]  # the hosts of the encrypted cluster, this host first
+    outside: list[str]  # the hosts that cannot be members, each with the reason
+    left_out: list[str]  # the hosts that the user excluded (``LockTerms.without``)
+    blocked: list[str] = []  # between which members no encrypted traffic passes
 
 
 class RevokeTerms(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """``since``: what the revoked host did after this Unix time is ignored; None: see ``revoking``.
-    ``owner_key``: the text of the owner key. ``preview``: change nothing.
+    """How to revoke a host.
+
+    ``since``: what the revoked host did after this Unix time is ignored. With None, its admissions of the
+    last day are suspect, but the other hosts that it has expelled stay out (``membership.revoking``).
+    ``owner_key``: the text of the owner key, which outranks all hosts. ``preview``: change nothing.
     """
 
     since: float | None = None

@@ -22,6 +22,7 @@ from tulle.report.schema import ContainerReport
 
 
 def name_of(row: ContainerReport, node: Node, network: Network) -> str:
+    """The name to show for a container of this host."""
     domain = node.names.domain if node.names is not None else ""
     return container_name(row.container, row.name, row.names, domain, network.name)
 
@@ -44,9 +45,10 @@ class Partners:
         """The owner of this MAC address on a network. ``address`` is an IPv4 address, or zeros."""
         if mac == ANY_GROUP:
             return PartnerTraffic(kind="group", name="broadcasts")
-        peer, text = self._peer_of(mac), mac.hex(":")
+        peer, mac_text = self._peer_of(mac), mac.hex(":")
         host, nickname = (format_name(peer), self._node.mesh.nickname(peer)) if peer else ("", "")
-        if text == self._own_bridge or (peer and text == bridge_mac(peer)):
+        is_bridge = mac_text == self._own_bridge or (peer and mac_text == bridge_mac(peer))
+        if is_bridge:  # the partner is a host itself, for which ``EXPOSED_HOST`` is the container ID
             return PartnerTraffic(
                 kind="host", name=nickname or host, container=EXPOSED_HOST, host=host, nickname=nickname
             )
@@ -57,7 +59,7 @@ class Partners:
             container, name = self._in_dns(peer, address, network)
         return PartnerTraffic(
             kind="container",
-            name=name or ip or text,
+            name=name or ip or mac_text,
             container=container,
             address=ip,
             host=host,
@@ -65,7 +67,10 @@ class Partners:
         )
 
     def _peer_of(self, mac: bytes) -> PeerName | None:
-        """The host with this MAC address; None if it is not known any more."""
+        """The host with this MAC address; None if no host has the address's short id any more.
+
+        The data path has no short id for a local or unknown MAC address. Both count as this host's.
+        """
         short_id = self._path.peer_of(mac)
         return self._node.mesh.self_name if short_id is None else self._node.mesh.short_ids.get(short_id)
 
@@ -78,6 +83,7 @@ class Partners:
         zone = f"{zone_of(network.name)}.{names.domain}" if network.isolated else names.domain
         for record in sorted(names.catalog.at(int.from_bytes(address)), key=lambda record: record.name):
             if record.origin == peer and record.kind is Kind.NAME and is_under(record.name, zone):
+                # Docker's IPAM calls specify no container, so their holder's ID is not a container's.
                 container = "" if record.container.startswith(DOCKER_HOLDER) else record.container
                 return container, short_name(record.name, names.domain, network.name)
         return "", ""

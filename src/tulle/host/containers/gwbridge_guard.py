@@ -34,12 +34,14 @@ class Guard(NamedTuple):
 
 
 _SETTINGS = Layout("gwbridge_guard", number("I", int), fields("6s6s4s", Guard))
+"""The program's own map, which has its ``Guard`` at key 0."""
 
 
 def reconcile(veth: int, wanted: Guard | None, programs: Callable[[], BpfObject]) -> None:
     """Install the ``wanted`` guard on the host-side veth with this index; for None, remove the guard.
 
-    ``programs`` loads the eBPF programs. The calling thread is in the host's namespace. Raises OSError.
+    ``programs`` loads the eBPF programs at its first call, and then returns the same object. The calling
+    thread is in the host's namespace. Raises OSError.
     """
     attached = filters.attached(veth, Direction.INGRESS)
     with maps_of_programs([attached] if attached else []) as maps:
@@ -59,6 +61,8 @@ def reconcile(veth: int, wanted: Guard | None, programs: Callable[[], BpfObject]
 
 def restrict_ipv6_route(inside: Rtnl, index: int, ports: PortRanges) -> None:
     """Keep Docker's IPv6 default route on this interface only for the replies of ``ports``. Raises OSError.
+
+    ``inside`` is a netlink socket in the container, and ``index`` the ifindex of the interface there.
 
     The route exists if a user has created docker_gwbridge with IPv6. Outbound connections over it would time
     out, because the guard drops them. Without it, they take the tulle network's route, or fail immediately if

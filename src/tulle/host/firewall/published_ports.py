@@ -99,7 +99,7 @@ _Similar = tuple[Port, frozenset[tuple[IPv4Address, bool]]]
 
 
 class Forward(NamedTuple):
-    """A port or range ``at`` an address of this host, and its backends (``targets``).
+    """A port or range ``at`` an address of this host, and its backends (``targets``, throughout the module).
 
     For a group of similar ports, ``port`` is the first of them, and ``group`` has a pair for each: the
     published port number, and the port in the containers.
@@ -140,7 +140,7 @@ class PublishedPortsTable:
         self._similar: dict[_Similar, BackendsByPort] = {}  # the ports, by what they share
         self._comments: dict[Forward, str] = {}  # the forwards in the kernel, with the comment of their rules
 
-        # The inputs and the result of the last ``find_restrictions``
+        # The cache of ``find_restrictions``: its last inputs, and their result
         self._found_for: object = None
         self._found: Sequence[Restriction] = ()
 
@@ -212,8 +212,9 @@ class PublishedPortsTable:
     async def _publish(
         self, ports: BackendsByPort, neighbours: Mapping[IPv4Address, str], restricted: Sequence[Restriction]
     ) -> None:
+        """Make the kernel match these arguments. The caller holds the lock."""
         if ports:
-            await self._firewall.set_publishes(True)
+            await self._firewall.set_publishes(True)  # lets the DNATed packets pass tulle's main firewall
             objects = [Forwarding(self._bridge), *loopback_access(self._bridge)]
             await asyncio.to_thread(restore, objects)
         await self._update_neighbours(neighbours)
@@ -231,7 +232,8 @@ class PublishedPortsTable:
         if self.adopted:  # only the kernel knows the previous daemon's entries
             in_kernel = await asyncio.to_thread(_backend_neighbours, index)
             gone |= in_kernel - neighbours.keys()
-        missing = new if index == self._bridge_index else neighbours  # a new bridge has none
+        is_same_bridge = index == self._bridge_index
+        missing = new if is_same_bridge else neighbours  # a new bridge has none
         await asyncio.to_thread(_set_neighbours, self._bridge, index, missing, gone)
         self._bridge_index, self.neighbours = index, neighbours
 
@@ -239,14 +241,16 @@ class PublishedPortsTable:
         """Write the rules for ``ports``: only the changed forwards if possible, or else the whole table."""
         similar, old_forwards, new_forwards = _regrouped(self._similar, self.ports, ports)
         comments = dict(self._comments)  # a copy, since the kernel may refuse the change
+        # 1. The rules to remove, by their comment. A forward without rules has no comment.
         outdated = [comments.pop(forward) for forward in old_forwards - new_forwards if forward in comments]
+        # 2. The rules to add, by forward. Afterwards, ``comments`` has all forwards of the new table.
         rules_for = partial(rules_of, refuses=nft.can_reject())
         added = {forward: rules_for(forward) for forward in sorted(new_forwards - old_forwards, key=_comment)}
         for forward, rules in added.items():
             if rules:
                 _, comments[forward], _ = rules[0]  # all rules of a forward have the same comment
-        # The guards skip the DNAT for restricted clients. If they change, the whole table is written. An
-        # adopted table is an exception, because ``_change_rules`` replaces its guards anyway.
+        # 3. Write. The *guards* skip the DNAT for restricted clients. If they change, the whole table is
+        # written. An adopted table is an exception, because ``_change_rules`` replaces its guards anyway.
         guards = restricted_ports.rules(restricted, self._bridge)
         can_change_in_place = self.adopted or restricted == self.restrictions
         if not ports:
@@ -276,7 +280,8 @@ class PublishedPortsTable:
         """
         if not self.adopted:
             return self._table.change_rules(outdated, itertools.chain(*new))
-        # Keep each of the previous daemon's forwards whose rules are all there, with the same digest.
+        # This is the first change, so ``new`` has all forwards. Keep each of the previous daemon's forwards
+        # whose rules are all there, with the same digest. Replace all other rules, even the common ones.
         found = self._table.adopt()  # the number of rules with each comment
         wanted = Counter(comment for rules in new for _, comment, _ in rules)
         kept = {comment for comment, count in wanted.items() if found[comment] == count}
@@ -288,6 +293,7 @@ class PublishedPortsTable:
         return False
 
     async def differences(self, complete: bool) -> list[Difference]:
+        """See ``reconciler.Part``. Without ``complete``, nothing was notified since the last check."""
         if self.ports and interfaces.index_of(self._bridge) != self._bridge_index:  # it is gone, or new
             return [Difference("firewall", "the ports that all hosts publish", "were removed", self._restore)]
         found = await self._table.differences(complete, self._restore) if self.ports else []
@@ -443,7 +449,9 @@ async def move_udp_clients(ports: Mapping[Port, Iterable[Backend]], also_others:
             verdict = None  # stays None if the flow is for none of ``ports``
             if connection.original.address in own or connection.original.address.is_loopback:
                 verdict = is_misdirected(connection.original, connection.translated)
-            elif mark == marks.ROUTED:  # a container's masqueraded flow can occupy the port
+            elif mark == marks.ROUTED:
+                # A container's outbound flow can be masqueraded to the published port. Packets to that port
+                # then go to this container as replies, so check the flow in that direction.
                 verdict = is_misdirected(connection.seen_as, connection.source)
             if verdict is not None:
                 return verdict
@@ -565,10 +573,15 @@ def _rules(forward: Forward, is_inet: bool = True) -> Iterable[nft.Rule]:
     client = [field(family, "saddr"), *([] if published.affinity else [field(protocol, "sport")])]
     bucket = hashed(client, share_count(len(targets)))
     by_port: dict[int, dict[int, str]] = {}  # for each port in the containers, the address of each bucket
-    for target, numbers in hash_buckets(targets, published.is_extended or bool(forward.group)).items():
+    # For a group, or a port with a range, an address or affinity, a backend's buckets depend only on its
+    # address. So a container gets the same buckets on all its ports.
+    by_address = published.is_extended or bool(forward.group)
+    for target, buckets in hash_buckets(targets, by_address).items():
         address = str(target.address if family == "ip" else with_prefix(target.address))
-        by_port.setdefault(target.port, {}).update(dict.fromkeys(numbers, address))
+        by_port.setdefault(target.port, {}).update(dict.fromkeys(buckets, address))
     for port, addresses in by_port.items():
+        # The map has only the buckets of this rule's backends. Other clients continue with the next rule. A
+        # single backend owns all buckets, and needs no map.
         backend = mapped(bucket, addresses) if len(targets) > 1 else addresses[0]
         dnat = {"dnat": {"family": family, "addr": backend} | _new_port(forward, port)}
         yield _PORTS, _comment(forward), [*arriving, *marks.publish(), dnat]

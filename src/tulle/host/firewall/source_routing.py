@@ -7,6 +7,8 @@ This module therefore gives each affected host address a number. An nftables tab
 address that the client connected to into the reply's mark, between the prerouting and forward hooks. Each
 routing rule gets a copy that matches this mark instead of the source. The table and the copies work while
 no daemon runs.
+
+If 192.168.2.2 has the number 1, the copy is ``iif BRIDGE fwmark 0x1000000/0x7f000000 lookup 2``.
 """
 
 import asyncio
@@ -94,8 +96,8 @@ class SourceRouting:
     async def differences(self, complete: bool) -> list[Difference]:
         if not self._is_wanted or self._lock.locked():
             return []
-        marks, wanted, actual = await asyncio.to_thread(_read)
-        if (marks, wanted) != (self._marks, actual):  # the table's marks or the copies are outdated
+        marks, wanted_copies, actual_copies = await asyncio.to_thread(_read)
+        if marks != self._marks or wanted_copies != actual_copies:
             what = "the routing rules for replies of published ports"
             return [
                 Difference("rule", what, "differed from the host's rules", self._reconcile, expected=True)
@@ -156,15 +158,16 @@ def _selects_by_source(rule: RoutingRule) -> bool:
         and rule.action == TO_TABLE
         and not rule.flags
         and rule.table not in OWN_TABLES
-        and rule.incoming in ("", "lo")
+        and rule.incoming in ("", "lo")  # `iif lo` matches the host's own packets
         and not (has["mark"] or has["outgoing"] or has["destination"])
         and not (has["ip_protocol"] or has["source_ports"] or has["destination_ports"])
     )
 
 
 def _rules(bridge: str, marks: dict[Address, int]) -> Iterator[nft.Rule]:
+    """The nftables rules: one for each address to set its number in the mark, and one to clear the number."""
     replies = [match(meta("iifname"), bridge), IS_REPLY, TRANSLATED]
-    other_bits = bits(PACKET, ~_MASK & 0xFFFFFFFF)
+    other_bits = bits(PACKET, ~_MASK & 0xFFFFFFFF)  # the packet's mark, without the number
     for address, mark in marks.items():
         connected_to = tracked_destination("ip" if address.version == 4 else "ip6", "original")
         set_mark = put(PACKET, {"|": [other_bits, mark]})

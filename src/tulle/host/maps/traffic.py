@@ -115,9 +115,9 @@ class PairCounters:
             if new.packets > old.packets:  # the total falls if the kernel has evicted the pair
                 pair = Pair(*_KEY.unpack(key))
                 # Only senders' addresses are recorded, so the opposite direction has the target's address.
-                back = now.total(_KEY.pack(pair.target, pair.source))
+                opposite = now.total(_KEY.pack(pair.target, pair.source))
                 found[pair] = PairTraffic(
-                    new.packets - old.packets, new.size - old.size, new.address, back.address
+                    new.packets - old.packets, new.size - old.size, new.address, opposite.address
                 )
         return found
 
@@ -133,14 +133,16 @@ class PairCounters:
         cached: dict[bytes, _Count] = {}
         moved = set()
         for before, after in zip(cache_before, cache_after, strict=True):
-            (flow, address, packets, size), (next_flow, _, next_packets, _) = before, after
-            key = flow[: _KEY.size]
+            identity, address, packets, size = before
+            later_identity, _, later_packets, _ = after
+            key = identity[: _KEY.size]  # the pair, without the epoch
             if packets:
                 cached[key] = _Count(packets, size, address).plus(cached.get(key, _NOTHING))
-            if next_flow != flow or next_packets < packets:  # the entry was replaced or renewed
-                moved |= {key, next_flow[: _KEY.size]}
+            if later_identity != identity or later_packets < packets:  # the entry was replaced or renewed
+                moved |= {key, later_identity[: _KEY.size]}
         return _Reading(saved, cached), moved
 
     def _cached(self) -> list[tuple[bytes, bytes, int, int]]:
         """All entries of all CPUs' flow caches, each with the fields of ``_FLOW``."""
-        return [flow for flows in self._flows.per_cpu(0) for flow in _FLOW.iter_unpack(flows)]
+        caches = self._flows.per_cpu(0)  # the value at key 0 is a CPU's whole cache
+        return [entry for cache in caches for entry in _FLOW.iter_unpack(cache)]

@@ -78,9 +78,9 @@ def _from_netlink(family: int, udp: bool) -> Iterator[_Socket]:
     with NetlinkSocket(_SOCK_DIAG) as kernel:
         responses = kernel.request(_BY_FAMILY, DUMP, _REQUEST.pack(family, protocol, 0, 1 << state))
     for _, body in responses:
-        _, port, source, waiting, backlog = _SOCKET.unpack_from(body)
+        _, port, local_address, waiting, backlog = _SOCKET.unpack_from(body)
         only_ipv6 = any(dict(attributes(body[_SOCKET.size :])).get(_ONLY_IPV6, b""))
-        packed = source[:4] if family == socket.AF_INET else source
+        packed = local_address[:4] if family == socket.AF_INET else local_address
         listener = _listener(packed, only_ipv6, is_full=not udp and waiting > backlog)
         yield _Socket(socket.ntohs(port), _INODE.unpack_from(body)[0], listener)
 
@@ -103,6 +103,9 @@ def _from_proc(family: int, udp: bool) -> Iterator[_Socket]:
 
 
 def _listener(packed: bytes, only_ipv6: bool, is_full: bool) -> Listener:
+    """Describe a socket that is bound to this address. An IPv6 socket that accepts IPv4 is listed with its
+    IPv4 address: 0.0.0.0 for a dual-stack socket on ``::``, and a.b.c.d for ``::ffff:a.b.c.d``.
+    """
     address = ip_address(packed)
     if isinstance(address, IPv4Address):
         return Listener(address, is_full)

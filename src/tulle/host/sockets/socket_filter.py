@@ -5,7 +5,14 @@ Every datagram begins with a *prefix* that identifies its path: an index that th
 peer ID of a Weave Net peer. The filter ignores the source address, so a peer's address may change.
 
 The filter is a classic BPF program, which every kernel supports. It does a binary search for the *head*, the
-first four bytes of the prefix, and then compares the rest.
+first four bytes of the prefix, and then compares the rest. For two prefixes with the heads A < B, it is:
+
+    load the head
+    if head >= B, jump to upper
+            if head != A, drop
+            load the rest; if it is A's rest, take
+            drop
+    upper:  the same for B
 """
 
 import ctypes
@@ -15,8 +22,9 @@ from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
 
 _ATTACH, _DETACH = 26, 27  # SO_ATTACH_FILTER and SO_DETACH_FILTER
-_INSTRUCTION = struct.Struct("=HBBI")
-_PROGRAM = struct.Struct("@HP")
+_INSTRUCTION = struct.Struct("=HBBI")  # ``struct sock_filter``
+_PROGRAM = struct.Struct("@HP")  # ``struct sock_fprog``: the number of instructions, and a pointer to them
+# Opcodes. The operand of a load is an offset from the start of the UDP header.
 LOAD_WORD, LOAD_HALF, EQUAL, _AT_LEAST, _JUMP, RETURN = 0x20, 0x28, 0x15, 0x35, 0x05, 0x06
 _UDP_HEADER, _HEAD = 8, 4  # sizes in bytes
 _EVERYTHING = 0xFFFFFFFF  # a filter returns how many bytes of the datagram to keep
@@ -49,13 +57,13 @@ def _search(heads: Sequence[int], rests: Mapping[int, Sequence[bytes]]) -> list[
         return [(_AT_LEAST, 0, 1, heads[middle]), (_JUMP, 0, 0, len(lower)), *lower, *upper]
     if not heads:
         return [DROP]
-    code: list[Instruction] = [(EQUAL, 1, 0, heads[0]), DROP]
-    for size, load in ((4, LOAD_WORD), (2, LOAD_HALF)):
+    code: list[Instruction] = [(EQUAL, 1, 0, heads[0]), DROP]  # the right head skips the DROP
+    for size, load in ((4, LOAD_WORD), (2, LOAD_HALF)):  # the rests of prefixes with eight and six bytes
         wanted = [int.from_bytes(rest, "big") for rest in rests[heads[0]] if len(rest) == size]
         if wanted:
             code.append((load, 0, 0, _UDP_HEADER + _HEAD))
         for rest in wanted:
-            code += [(EQUAL, 0, 1, rest), TAKE]
+            code += [(EQUAL, 0, 1, rest), TAKE]  # another rest skips the TAKE
     return [*code, DROP]
 
 

@@ -5,17 +5,17 @@ with the sleeve and with other hosts. It does no I/O: ``BridgeTap`` passes in ea
 that are returned.
 
 A frame here begins with ``PREFIX`` bytes of headers. The *vnet header* is for offloads. The *tap header* has
-the short ids of the destination host, the source host and the neighbour (``via``). Then comes the Ethernet
-frame, the *body*, with the destination MAC in its bytes 0 to 5, the source MAC in 6 to 11, and the EtherType
-in 12 and 13.
+the short ids of the destination host, the source host and a neighbour (``via``): the previous hop of an
+arriving frame, and the next hop of a leaving frame. Then comes the Ethernet frame, the *body*, with the
+destination MAC in its bytes 0 to 5, the source MAC in 6 to 11, and the EtherType in 12 and 13.
 
 Unicast follows ``tables.routes``. All multicast, and unicast to an unknown MAC address, is flooded to all
 hosts along the broadcast tree of its source host: this host accepts it only from its parent in that tree, and
-copies it to its children.
+copies it to its children. Frames of isolated networks need eBPF, so they never pass to or from the bridge.
 """
 
 import time
-from collections import Counter as Counts
+from collections import Counter as Counts  # ``Counter`` is the enum of the eBPF program's counters
 from collections.abc import Callable, Collection, Iterator, Mapping
 from typing import NamedTuple
 
@@ -26,7 +26,7 @@ from tulle.datapath.tap_frame import DATA
 from tulle.host.bpf.layout import Counter, PeerUse, Traffic
 from tulle.host.maps.traffic import Pair, PairTraffic
 from tulle.host.sleeve.vnet_header import ETHERNET, HOPS, PREFIX, TAP_HEADER, VNET
-from tulle.networks.mac_address import PREFIX as ISOLATED
+from tulle.networks.mac_address import PREFIX as NETWORK_MAC_PREFIX
 
 MOVE_PAUSE = 1.0
 """Seconds in which a MAC address cannot move between this host and another one. This stops loops if a user
@@ -45,6 +45,7 @@ _ICMP6, _ROUTER_ADVERT, _REDIRECT6 = 58, 134, 137
 _ICMP, _REDIRECT4 = 1, 5
 _MULTICAST_BIT = 1  # in the first byte of a MAC address
 _HEADER_AT = VNET.size  # the offset of the tap header
+_TAP_ETHERTYPE = 0x0800  # the last field of that header, whatever the body's EtherType is
 _IPV4_PROTOCOL_AT, _IPV6_NEXT_HEADER_AT, _IPV6_PAYLOAD_AT = ETHERNET + 9, ETHERNET + 6, ETHERNET + 40
 
 Copy = Callable[[memoryview | bytes], memoryview]
@@ -86,16 +87,16 @@ class Switch:
 
         Returns the frames for other hosts, with their tap headers set.
         """
-        dst, src = bytes(frame[PREFIX : PREFIX + 6]), bytes(frame[PREFIX + 6 : PREFIX + 12])
+        dst_mac, src_mac = bytes(frame[PREFIX : PREFIX + 6]), bytes(frame[PREFIX + 6 : PREFIX + 12])
         own = self.tables.self_id
         if (reason := self._drop_reason(frame)) is not None:
             return self._drop(reason)
-        if own is None or _is_isolated(src):  # this host has no short id yet, or the network needs eBPF
+        if own is None or _is_isolated(src_mac):  # None: this host has no short id yet
             return self._drop(Counter.DROP_LOOP)
-        is_learned = self._learn(src, peer=None)
+        is_learned = self._learn(src_mac, peer=None)
         if not is_learned:
             return self._drop(Counter.DROP_LOOP)
-        entry = None if dst[0] & _MULTICAST_BIT else self._find(dst)  # multicast is flooded
+        entry = None if dst_mac[0] & _MULTICAST_BIT else self._find(dst_mac)  # multicast is flooded
         if entry is None:
             tree = self.tables.trees.get(own)
             self.counters[Counter.FLOODED] += 1
@@ -110,23 +111,23 @@ class Switch:
 
         Returns whether it must be written to this host's bridge, and the copies to forward to other hosts.
         """
-        _, hops_left, *ids, _ = TAP_HEADER.unpack_from(frame, _HEADER_AT)
-        arrival = _Arrival(hops_left, *map(ShortId, ids))
-        own, source = self.tables.self_id, bytes(frame[PREFIX + 6 : PREFIX + 12])
+        _kind, hops_left, dst, src, via, _ethertype = TAP_HEADER.unpack_from(frame, _HEADER_AT)
+        arrival = _Arrival(hops_left, ShortId(dst), ShortId(src), ShortId(via))
+        own, src_mac = self.tables.self_id, bytes(frame[PREFIX + 6 : PREFIX + 12])
         self.counters[Counter.SLEEVE_IN] += 1
-        if len(frame) < PREFIX + ETHERNET or source[0] & _MULTICAST_BIT:  # a source cannot be multicast
+        if len(frame) < PREFIX + ETHERNET or src_mac[0] & _MULTICAST_BIT:  # a source cannot be multicast
             return False, self._drop(Counter.DROP_MALFORMED)
         if arrival.src == own:
             return False, self._drop(Counter.DROP_OWN_ID)
-        if not any(source):  # only control frames have a source of zeros
+        if not any(src_mac):  # only control frames have a source of zeros
             return False, self._drop(Counter.DROP_CONTROL)
         if arrival.dst != own:
             return False, self._relay(frame, arrival, copy)
         reason = self._drop_reason(frame)
         if reason is not None:
             return False, self._drop(reason)
-        here, copies = self._deliver(frame, arrival, source, copy)
-        return here and not _is_isolated(source), copies
+        is_for_bridge, copies = self._deliver(frame, arrival, src_mac, copy)
+        return is_for_bridge and not _is_isolated(src_mac), copies
 
     def places(self) -> dict[bytes, _MacEntry]:
         """A copy of the MAC address table."""
@@ -151,7 +152,7 @@ class Switch:
     def new_traffic(self) -> dict[Pair, PairTraffic]:
         """The unicast traffic of each pair of MAC addresses since the last call."""
         found, self._pairs = self._pairs, {}
-        return {Pair(macs[6:], macs[:6]): traffic for macs, traffic in found.items()}
+        return {Pair(source=macs[6:], target=macs[:6]): traffic for macs, traffic in found.items()}
 
     def continue_counters(self, former: Switch) -> None:
         self.counters, self._traffic = former.counters, former._traffic
@@ -159,16 +160,17 @@ class Switch:
     # -- inside --------------------------------------------------------------------------------------------
 
     def _deliver(
-        self, frame: memoryview | bytes, arrival: _Arrival, source: bytes, copy: Copy
+        self, frame: memoryview | bytes, arrival: _Arrival, src_mac: bytes, copy: Copy
     ) -> tuple[bool, list[memoryview]]:
-        """``from_wire`` for a valid frame that is addressed to this host. ``source``: its source MAC."""
-        dst = bytes(frame[PREFIX : PREFIX + 6])
-        is_multicast = bool(dst[0] & _MULTICAST_BIT)
+        """``from_wire`` for a valid frame that is addressed to this host."""
+        dst_mac = bytes(frame[PREFIX : PREFIX + 6])
+        is_multicast = bool(dst_mac[0] & _MULTICAST_BIT)
         tree = self.tables.trees.get(arrival.src)
+        # Without a tree, the source host itself counts as the parent.
         from_parent = self.tables.accepts(arrival.src, arrival.via, self._clock())
         if is_multicast and not from_parent:
             return False, self._drop(Counter.DROP_NOT_PARENT if tree else Counter.DROP_NO_TREE)
-        if not self._learn(source, arrival.src):
+        if not self._learn(src_mac, peer=arrival.src):
             return False, self._drop(Counter.DROP_LOOP)
         self._count(arrival.src, received=len(frame) - PREFIX)
         if not is_multicast:
@@ -177,7 +179,7 @@ class Switch:
         # Only flooded frames are also copied to the children: multicast, and unicast to an unknown address.
         if tree is None or not from_parent:
             return True, []
-        is_flooded = is_multicast or self._find(dst) is None
+        is_flooded = is_multicast or self._find(dst_mac) is None
         if not is_flooded:
             return True, []
         if arrival.hops_left <= 1:
@@ -224,7 +226,7 @@ class Switch:
 
     def _write_header(self, frame: memoryview, src: ShortId, dst: ShortId, hop: Hop, hops_left: int) -> None:
         """Set the tap header of a frame for the neighbour ``hop``, and count the frame."""
-        TAP_HEADER.pack_into(frame, _HEADER_AT, DATA, hops_left, dst, src, hop.peer, 0x0800)
+        TAP_HEADER.pack_into(frame, _HEADER_AT, DATA, hops_left, dst, src, hop.peer, _TAP_ETHERTYPE)
         self.counters[Counter.SLEEVE_OUT] += 1
         self.peer_use.setdefault(dst, PeerUse.FORWARDED)
         if src == self.tables.self_id:
@@ -243,8 +245,8 @@ class Switch:
         """Count a frame for its two MAC addresses. The pair keeps the IPv4 addresses of its first frame."""
         macs = bytes(frame[PREFIX : PREFIX + 12])
         if macs in self._pairs or len(self._pairs) < MAX_PAIRS:
-            packets, size, *addresses = self._pairs.get(macs) or (0, 0, *_addresses(frame[PREFIX:]))
-            self._pairs[macs] = PairTraffic(packets + 1, size + len(frame) - PREFIX, *addresses)
+            packets, size, src_ip, dst_ip = self._pairs.get(macs) or (0, 0, *_addresses(frame[PREFIX:]))
+            self._pairs[macs] = PairTraffic(packets + 1, size + len(frame) - PREFIX, src_ip, dst_ip)
 
     def _find(self, mac: bytes) -> _MacEntry | None:
         """The entry of a MAC address; None if it is unknown, or is local and has been silent for too long."""
@@ -285,6 +287,7 @@ class Switch:
         return None
 
     def _drop(self, why: Counter) -> list[memoryview]:
+        """Count a dropped frame. Returns the frames to send for it: none."""
         self.counters[why] += 1
         return []
 
@@ -299,8 +302,8 @@ def _addresses(body: memoryview | bytes) -> tuple[bytes, bytes]:
 
 
 def _is_isolated(mac: bytes) -> bool:
-    """Whether a MAC address belongs to an isolated network, which needs eBPF."""
-    return mac.startswith(ISOLATED) and mac[2:4] != b"\0\0"  # the network number; 0 is the shared network
+    """Whether a MAC address is on an isolated network: the network number after its prefix is not 0."""
+    return mac.startswith(NETWORK_MAC_PREFIX) and mac[2:4] != b"\0\0"
 
 
 def _by_sleeve(hop: Hop) -> bool:

@@ -15,6 +15,9 @@ is writable, ``encode`` reads the current records of these keys.
 Merging a message yields three sets of keys: all that the message had (``received``), the keys that changed
 our state (``fresh``), and the keys for which the sender needs our newer state (``outdated``). A channel is
 *bulky* if one change takes many bytes; its gossip is delayed and combined.
+
+``links.up`` has the link to each neighbour, and ``links.natives()`` the neighbours that run tulle.
+``routes.broadcast_all(source)`` are this host's children in the broadcast tree of ``source``.
 """
 
 import math
@@ -86,7 +89,9 @@ class GossipRouter:
         self._rng = rng
         self._emit = emit
         self._wake = wake  # called after something was queued for a link
-        self._send_description = send_description  # sends a peer's topology entry before its broadcast
+        self._send_description = send_description
+        """Queues a peer's topology entry for a link if it is still delayed, so that it precedes that peer's
+        broadcast."""
         self._is_partial_mesh = is_partial_mesh
         self._channels: dict[str, Channel] = {}
         self._unknown_channels: dict[str, UnknownChannel] = {}  # channels that this host only forwards
@@ -134,7 +139,8 @@ class GossipRouter:
         channel = self._find_or_add_channel(message.channel)
         if channel is None or link.peer is None:
             return
-        merged = channel.merge(link.session.dialect, message.payload, link.peer, False, now)
+        is_broadcast = False
+        merged = channel.merge(link.session.dialect, message.payload, link.peer, is_broadcast, now)
         self._after_merge(link, message, merged, now)
         if merged.fresh:
             self._coalescing.add(channel.name, merged.fresh, link.peer, now)
@@ -145,14 +151,17 @@ class GossipRouter:
         channel = self._find_or_add_channel(message.channel)
         if channel is None or link.peer is None or message.src == self._me:
             return
+        is_broadcast = True
         try:
-            merged = channel.merge(link.session.dialect, message.payload, message.src, True, now)
+            merged = channel.merge(link.session.dialect, message.payload, message.src, is_broadcast, now)
         except BadMessage as error:
             self._drop_bad(link, message, error, now)
             return
         self._after_merge(link, message, merged, now)
+        # While the topologies differ, copies arrive over several paths and in loops. So for each source, only
+        # the copies from one neighbour are forwarded along the tree.
         is_usual_neighbour = self._duplicates.accept(message.src, link.peer, self._links.up, now.mono)
-        if is_usual_neighbour:  # for this source
+        if is_usual_neighbour:
             self._broadcast(channel.name, message.src, merged.received, skip=link.peer)
             if merged.fresh and not self._coalescing.is_bulky(channel.name):
                 self._add_backup_copies(channel.name, merged.fresh, message.src, link.peer, now)
@@ -195,7 +204,8 @@ class GossipRouter:
         If the link replaces another link to the same process, the peer has nearly everything. Then digests
         are compared instead, for the channels where that is possible.
         """
-        is_same_process = link.replaces and link.hello and link.replaces.uid == link.hello.uid
+        old_hello, hello = link.replaces, link.hello  # the peer's handshakes on the two links
+        is_same_process = old_hello and hello and old_hello.uid == hello.uid
         to_send = self._anti_entropy.repair(link) if is_same_process else self._channels
         for channel in to_send:
             self._bucket_sync.send_state(link, channel)
@@ -245,7 +255,7 @@ class GossipRouter:
         It is delayed, because changes in flight would make the digests differ, and complete states would be
         sent.
         """
-        delay = COMPARE_DELAY_SECONDS + self._load.extra_exchange_timeout
+        delay = COMPARE_DELAY_SECONDS + self._load.extra_exchange_timeout  # longer under load
         self._compare_at = now.mono + delay
         if self._is_partial_mesh():  # its links keep changing long after an outage
             self._compare_by = min(self._compare_by, now.mono + 2 * delay)
@@ -316,6 +326,7 @@ class GossipRouter:
         return self._links.not_stale or self._links.up.keys()
 
     def _remember_for_backup(self, channel: str, keys: Keys) -> None:
+        """Note a recent change, for ``neighbour_up`` to repeat."""
         if not self._coalescing.is_bulky(channel):
             self._backup_copies.note_change(channel, keys)
 
@@ -345,6 +356,7 @@ class GossipRouter:
             self._forward(UnicastMessage(channel, self._me, item.dst, item.payload), came_from=None)
 
     def _queue_gossip(self, channel: str, keys: Keys, skip: PeerName | None) -> None:
+        """Queue these keys for random neighbours, except ``skip``, from which the change has come."""
         targets = self._gossip_targets
         if skip not in targets:
             targets[skip] = gossip_recipients(self._routes, self._rng, self._live_neighbours(), skip)

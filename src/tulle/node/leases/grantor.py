@@ -48,11 +48,13 @@ class Grantor:
         Without the wait for the disk, a crash could bring back an older description, which may say that the
         host has left.
         """
-        ids = self._members.sponsor.statement_ids() if self._waiting else {}
-        for name in [name for name in self._waiting if name not in ids or self._is_saved(ids[name])]:
+        # The IDs of the lease statements that this host has signed, by the ephemeral host's peer ID.
+        own_leases = self._members.sponsor.statement_ids() if self._waiting else {}
+        ready = [name for name in self._waiting if name not in own_leases or self._is_saved(own_leases[name])]
+        for name in ready:
             renewal = self._waiting.pop(name)
             if self._may_grant(name, renewal):
-                self._expiry.granted(name, now)
+                self._expiry.granted(name, now)  # restarts the time after which that host is overdue
                 signature = self._members.own.sign(GRANT_CONTEXT, encode(renewal))
                 self._outbox.append(Unicast(name, encode(Grant(renewal.nonce, signature))))
 
@@ -68,6 +70,6 @@ class Grantor:
             host is not None
             and host.is_active
             and host.lease.description == renewal.description
-            and renewal.blocks == self._ipam.ring.digests_by_owner.get(name, b"")
-            and self._members.own.public in view.present
+            and renewal.blocks == self._ipam.ring.digests_by_owner.get(name, b"")  # its ring entries
+            and self._members.own.public in view.present  # this host is a member
         )

@@ -3,6 +3,8 @@
 For pods on this node, the sandboxes (their network namespaces) decide which pod holds an address. The API
 server learns these addresses late, and may forget a pod that still runs. For pods on other nodes, the API
 server's Pod objects decide. An address that two Pod objects list belongs to neither.
+
+A pod's *key* is ``namespace/name``. A later pod can have the same key, but has another ``runtime_uid``.
 """
 
 from collections import defaultdict
@@ -23,7 +25,11 @@ class Sandbox(NamedTuple):
 
 
 class PodIndex:
-    """``holders`` has the pod of each address. The ``set_*`` methods return the affected addresses."""
+    """Derives ``holders``, the pod of each address, for the Kubernetes node with this name.
+
+    The ``set_*`` methods take the inputs; None means that the object was deleted. They return the addresses
+    for which a selector may now have another result.
+    """
 
     def __init__(self, node: str) -> None:
         self._node = node
@@ -63,10 +69,8 @@ class PodIndex:
         return set(self._in_namespace.get(name, ()))
 
     def set_sandboxes(self, sandboxes: Mapping[int, Sandbox]) -> set[int]:
-        before, after = (
-            {(address, sandbox.pod_key) for address, sandbox in by_address.items()}
-            for by_address in (self.sandboxes, sandboxes)
-        )
+        before = {(address, sandbox.pod_key) for address, sandbox in self.sandboxes.items()}
+        after = {(address, sandbox.pod_key) for address, sandbox in sandboxes.items()}
         affected = {address for address, _ in before ^ after}
         self.sandboxes = sandboxes
         for address in affected:  # otherwise ``_holder_of`` would keep the pod of the former sandbox
@@ -85,6 +89,11 @@ class PodIndex:
         return self._resolve(set(self.listed_by))
 
     def is_selected(self, address: int, selection: Selection) -> bool:
+        """Whether the pod with this address is selected.
+
+        ``selection.namespaces`` is the name of one namespace, or a selector for their labels. ``is_local``
+        selects only pods on this node.
+        """
         pod = self.holders.get(address)
         if pod is None or (selection.is_local and address not in self.sandboxes):
             return False
@@ -118,6 +127,7 @@ class PodIndex:
         return {address for address in addresses if self._set_holder(address, self._holder_of(address))}
 
     def _holder_of(self, address: int) -> Pod | None:
+        """The pod that should hold this address now, by the rules in the module's docstring."""
         if (sandbox := self.sandboxes.get(address)) is None:
             pods = [self._pods[key] for key in self.listed_by.get(address, ())]
             if len(pods) != 1:
@@ -129,7 +139,8 @@ class PodIndex:
         holder, pod = self.holders.get(address), self._pods.get(sandbox.pod_key)
         if pod is None or pod.spec.node_name != self._node:
             return holder
-        return pod if holder is None or holder.runtime_uid == pod.runtime_uid else holder
+        is_other_pod = holder is not None and holder.runtime_uid != pod.runtime_uid
+        return holder if is_other_pod else pod
 
     def _set_holder(self, address: int, pod: Pod | None) -> bool:
         """Set the pod of an address, and update the indexes. Returns whether the pod has changed."""

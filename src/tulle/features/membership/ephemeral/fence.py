@@ -4,8 +4,12 @@ daemon (``host/bpf/fence.h``).
 The daemon counts monotonic time, which stands still while the machine is suspended. The kernel counts boot
 time, which does not.
 
-``holder`` tracks the lease. The kernel's value is a deadline, ``NO_FENCE`` on a permanent host, or
-``FENCE_CLOSED`` while the daemon waits for a lease.
+``holder`` renews the lease, and emits a ``Fence`` event with each new deadline, in monotonic seconds; -inf
+means closed. The kernel's value is one of these:
+
+    0 (NO_FENCE)       a permanent host
+    1 (FENCE_CLOSED)   a deadline long past: the daemon waits for a lease
+    higher             the deadline, in nanoseconds of boot time
 """
 
 import time
@@ -53,7 +57,11 @@ class KernelFence:
         runner.subscribe(Fence, self._write)
 
     def start(self) -> None:
-        """Allow a closed fence to open. Call this when the addresses of all containers are known."""
+        """Allow a closed fence to open.
+
+        Call this when the addresses of all containers are known, because the fence must stay closed while a
+        container has an address that now belongs to another host.
+        """
         if not self._has_started and self._holder.fence is not None:
             self._has_started = True
             self._write(self._holder.fence)
@@ -73,9 +81,10 @@ class KernelFence:
         was_closed = self._path.fence == FENCE_CLOSED
         if was_closed and not self._has_started:
             return
-        self._path.set_fence(int(max((fence.deadline + self._boot_time_offset) * _NANOSECONDS, FENCE_CLOSED)))
+        boot_nanoseconds = (fence.deadline + self._boot_time_offset) * _NANOSECONDS
+        self._path.set_fence(int(max(boot_nanoseconds, FENCE_CLOSED)))  # never 0, which is ``NO_FENCE``
         if was_closed and not fence.is_closed:  # other hosts may know other MAC addresses by now
-            self._kernel.reannouncer.hosts_are_back(since=0.0)
+            self._kernel.reannouncer.hosts_are_back(since=0.0)  # announces all addresses again
 
     @property
     def _path(self) -> KernelPath:

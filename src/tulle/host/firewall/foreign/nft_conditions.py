@@ -46,20 +46,20 @@ from tulle.host.nftables.nfnetlink import FAMILIES, RULE_CHAIN, Attributes, NftS
 # The numbers of netlink attributes and of their values, by the kind of expression.
 _LOAD_REGISTER, _KEY = 1, 2  # of ``meta`` and ``ct``, which set a value instead if they have no load register
 _PAYLOAD_HEADER, _PAYLOAD_OFFSET, _PAYLOAD_LENGTH = 2, 3, 4
-_OPERATOR, _OPERAND, _RANGE_END = 2, 3, 4
-_EQUAL, _NOT_EQUAL, _LESS, _AT_MOST, _GREATER, _AT_LEAST = range(6)
+_NETWORK, _TRANSPORT = 1, 2  # the values of ``_PAYLOAD_HEADER``
+_OPERATOR, _OPERAND, _RANGE_END = 2, 3, 4  # of ``cmp`` and ``range``; a range starts at its operand
+_EQUAL, _NOT_EQUAL, _LESS, _AT_MOST, _GREATER, _AT_LEAST = range(6)  # the values of ``_OPERATOR``
 _BITWISE_MASK, _BITWISE_XOR = 4, 5
-_LOOKUP_SET, _LOOKUP_RESULT, _LOOKUP_INVERTED = 1, 3, 5
-_VERDICT_REGISTER = 0
-_ELEMENT_DATA, _ELEMENT_FLAGS = 2, 3
-_INTERVAL_END, _CATCH_ALL = 1, 2
-_OBJECT_TYPE, _COUNTER_OBJECT = 1, 1
-_LIMIT_FLAGS, _LIMIT_OVER = 5, 1
+_LOOKUP_SET, _LOOKUP_RESULT, _LOOKUP_INVERTED = 1, 3, 5  # only a lookup in a map has a result register
+_VERDICT_REGISTER = 0  # a value of ``_LOOKUP_RESULT``
+_ELEMENT_DATA, _ELEMENT_FLAGS = 2, 3  # of a member of a set or map
+_INTERVAL_END, _CATCH_ALL = 1, 2  # the values of ``_ELEMENT_FLAGS``
+_OBJECT_TYPE, _COUNTER_OBJECT = 1, 1  # an attribute of ``objref``, and its value for a named counter
+_LIMIT_FLAGS, _LIMIT_OVER = 5, 1  # an attribute of ``limit``, and its value for `limit rate over`
 _DYNSET_STATEMENTS = frozenset({7, 10})  # nested expressions, such as a rate limit, which can fail
 _FIB_RESULT, _FIB_FLAGS = 2, 3
-_FIB_INTERFACE = 1
-_FIB_DESTINATION, _FIB_MARK, _FIB_SOURCE_AND_INCOMING = 2, 4, 1 | 8
-_NETWORK, _TRANSPORT = 1, 2  # the values of ``_PAYLOAD_HEADER``
+_FIB_INTERFACE = 1  # a value of ``_FIB_RESULT``: the outgoing interface of the route
+_FIB_DESTINATION, _FIB_MARK, _FIB_SOURCE_AND_INCOMING = 2, 4, 1 | 8  # ``_FIB_FLAGS``: what is looked up
 
 _ANONYMOUS = "__"  # begins the name of a set that is written inside a rule
 _LOADS = "meta", "ct", "payload", "fib"
@@ -147,15 +147,16 @@ class Decoder(NamedTuple):
                 is_plain_and = mask and not any(xor)
                 loaded = loaded._replace(mask=mask) if is_plain_and else _OTHER
             elif kind == "lookup" and number_of(attrs.get(_LOOKUP_RESULT, b"")) == _VERDICT_REGISTER:
-                # A verdict map ends the rule.
+                # A verdict map, such as `tcp dport vmap { 22 : accept, 23 : drop }`, ends the rule. Each
+                # entry becomes a rule with the conditions so far, the test for its key, and its verdict.
                 entries = _entries(loaded, self._members(attrs))
-                rules = [build((*conditions, *key), *verdict_of(verdict)) for key, verdict in entries]
+                rules = [build((*conditions, *key_test), *verdict_of(value)) for key_test, value in entries]
                 return rules or [build((UNKNOWN,), Verdict.NONE)]
             elif kind == "lookup":
                 conditions.append(self._lookup(loaded, attrs))
             elif kind in ("cmp", "range"):
                 conditions.append(_comparison(loaded, attrs))
-            elif kind == "match":
+            elif kind == "match":  # an iptables extension
                 name, revision = text_of(attrs[XT_NAME]), number_of(attrs[XT_REVISION])
                 conditions += xt_matches.conditions(name, revision, attrs[XT_INFO])
             else:
@@ -175,10 +176,10 @@ class Decoder(NamedTuple):
         if loaded.field in _ADDRESSES and not name.startswith(_ANONYMOUS):
             # A named set may be a huge ban list, so ask the kernel about single addresses when needed.
             return Condition(loaded.field, (), negated, partial(self._has_member, name, loaded.size))
-        keys = [key for key, _ in _entries(loaded, self._members(attrs))]
-        if not all(keys):  # the set has the catch-all member `*`
+        key_tests = [key_test for key_test, _ in _entries(loaded, self._members(attrs))]
+        if not all(key_tests):  # the set has the catch-all member `*`, whose test is empty
             return UNKNOWN
-        values = tuple(value for (condition,) in keys for value in condition.values)
+        values = tuple(value for (condition,) in key_tests for value in condition.values)
         return Condition(loaded.field, values, negated)
 
     def _has_member(self, name: str, size: int, number: int) -> bool:
@@ -212,12 +213,13 @@ def _load(kind: str, attrs: Attributes, is_ipv6: bool) -> _Loaded:
         looks_up_sender = (flags & _FIB_SOURCE_AND_INCOMING) == _FIB_SOURCE_AND_INCOMING
         if looks_up_sender and result == _FIB_INTERFACE:  # `fib saddr . iif oif`
             return _Loaded(Field.REVERSE_PATH_BY_MARK if flags & _FIB_MARK else Field.REVERSE_PATH)
-        return _Loaded(Field.UNSELECTIVE) if flags == _FIB_DESTINATION else _OTHER
+        return _Loaded(Field.UNSELECTIVE) if flags == _FIB_DESTINATION else _OTHER  # `fib daddr ...`
     if kind != "payload":
         return _KEYS.get((kind, number_of(attrs[_KEY])), _OTHER)
     headers = {_NETWORK: _NETWORK_FIELDS["ipv6" if is_ipv6 else "ipv4"], _TRANSPORT: _TRANSPORT_FIELDS}
     fields = headers.get(number_of(attrs[_PAYLOAD_HEADER]), {})
     loaded = fields.get(number_of(attrs[_PAYLOAD_OFFSET]), _OTHER)
+    # A shorter load is a prefix of the field. A longer load includes the next field.
     return loaded if number_of(attrs[_PAYLOAD_LENGTH]) <= loaded.size else _OTHER
 
 
@@ -250,6 +252,7 @@ def _equality(loaded: _Loaded, operand: bytes, negated: bool = False) -> Conditi
         matches_syn = (xt_matches.SYN & mask_bits) == number  # a packet with only SYN set passes
         return xt_matches.tcp_flags(matches_syn, negated)
     if field is Field.STATE:
+        # A packet has exactly one state bit, so try the test with each.
         states = (state for bit, state in _STATES.items() if ((bit & mask_bits) == number) != negated)
         return Condition(field, tuple(states))
     if field is Field.MARK:
@@ -262,7 +265,7 @@ def _equality(loaded: _Loaded, operand: bytes, negated: bool = False) -> Conditi
         value = range(first, first + count)
     elif field is Field.OTHER or loaded.mask:
         return UNKNOWN
-    elif field in _NAMES:
+    elif field in _NAMES:  # a protocol or an IP version
         value = _NAMES[field].get(number, str(number))
     elif loaded.size == _INDEX_SIZE:  # an interface, by its index
         value = interfaces.name_of(number) or str(number)
@@ -290,7 +293,8 @@ def _entries(loaded: _Loaded, members: Sequence[bytes]) -> Iterator[tuple[tuple[
         end = 1 << (8 * len(key)) if is_last else int.from_bytes(bounds[index + 1][0])
         if has_intervals and loaded.field in _NUMERIC:
             condition = Condition(loaded.field, (range(int.from_bytes(key), end),))
-        elif has_intervals and end > int.from_bytes(key) + 1:  # names such as "eth*"
+        elif has_intervals and end > int.from_bytes(key) + 1:
+            # A wildcard such as "eth*" is stored as the interval of all names with that prefix.
             condition = _equality(loaded, key.rstrip(b"\0"))
         yield (condition,), part_of(member, _ELEMENT_DATA)
     yield from (((), part_of(member, _ELEMENT_DATA)) for member in members if flags[member] == _CATCH_ALL)

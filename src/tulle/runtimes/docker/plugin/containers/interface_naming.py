@@ -5,8 +5,12 @@ is *pending* until Docker has moved it into the container (``host.containers.int
 
 - ``interface_name: db0`` needs only the prefix ``db``.
 - ``interface_name: db`` gets a temporary prefix, and is renamed.
-- Without a chosen name, the prefix is ``eth``, and ``eth0`` gets the altname ``tulle0``, which is its name on
-  networks without ``eth_names``.
+- Without a chosen name, on a network with ``eth_names``, the prefix is ``eth``. Then ``eth0`` gets the
+  altname (the kernel's alternative name) ``tulle0``.
+- Without a chosen name, on other networks, the prefix is the daemon's, which by default gives ``tulle0``.
+
+The driver calls ``reserve`` and ``join`` during Docker's ``Join``, ``finish`` after the move, and ``leave``
+before the interface returns to the host. Interfaces are identified by their host-side veth.
 """
 
 import logging
@@ -44,7 +48,7 @@ class InterfaceNaming:
     def __init__(self, networks: NetworkRecords, prefix: str) -> None:
         self._networks, self._prefix = networks, prefix
         self.chosen: dict[str, str] = {}
-        """The names that users chose (``interface_name``), by host-side veth."""
+        """The names that users chose (``interface_name``) or that ``reserve`` chose, by host-side veth."""
         self._pending: set[str] = set()
         """The host-side veths whose interface still needs its name or altname."""
         self._locks = KeyedLock()
@@ -66,13 +70,14 @@ class InterfaceNaming:
     async def reserve(self, endpoint: Endpoint, container: Container, others: Iterable[Endpoint]) -> None:
         """Before ``join``: free the interface's name in the container. Raises OSError and UserError.
 
-        If the interface on docker_gwbridge has that name, this interface *borrows* it (``borrowed_names``),
-        and is pending.
+        If the interface on docker_gwbridge has that name, it is renamed for as long as this interface
+        *borrows* the name (``borrowed_names``), and this interface is pending.
         """
         name = self.chosen.get(endpoint.veth)
         has_link = partial(docker_routes.has_link, container.reference)
+        # If another interface has a chosen name like eth1, Docker may give that name to this one too, unless
+        # eth0 is still free. So choose a free ethN in Docker's place.
         may_collide = any(_NUMBERED.fullmatch(self.chosen.get(other.veth, "")) for other in others)
-        # Docker's next ethN could be a name that a user chose for another interface, so choose a free one.
         if not name and may_collide and self._has_eth_names(endpoint) and await has_link(f"{DOCKER_PREFIX}0"):
             taken = await borrowed_names.taken_names(container)
             candidates = (f"{DOCKER_PREFIX}{number}" for number in count())
@@ -86,11 +91,13 @@ class InterfaceNaming:
 
     async def join(self, endpoint: Endpoint, others: Sequence[Endpoint], is_attached: bool) -> str:
         """The interface prefix for the response to ``Join``. ``others``: the container's other endpoints of
-        the driver. ``is_attached``: the container also has an interface that Docker does not know of.
+        the driver. ``is_attached``: the container also has an interface from `container attach`, which Docker
+        does not know of.
         """
         if name := self.chosen.get(endpoint.veth):
             is_prefix_and_zero = len(name) > 1 and name.endswith("0")
-            if is_prefix_and_zero and endpoint.veth not in self._pending:
+            is_borrowed = endpoint.veth in self._pending  # see ``reserve``
+            if is_prefix_and_zero and not is_borrowed:
                 return name[:-1]  # Docker appends the 0
             if not is_attached and await self._is_dockers_choice(endpoint.container, name):
                 return DOCKER_PREFIX
@@ -101,7 +108,8 @@ class InterfaceNaming:
             if all(map(self._has_eth_names, others)):
                 self._pending.add(endpoint.veth)
             return DOCKER_PREFIX
-        for other in others:  # remove their altnames: Docker could choose one of them for this interface
+        # Docker will choose a name like ``tulle0``, so remove that altname from the other interfaces.
+        for other in others:
             if self._has_eth_names(other) and not self.chosen.get(other.veth):
                 await self.leave(other)
         # Docker does not know the attached interface, so a hyphen keeps it from choosing the same name.

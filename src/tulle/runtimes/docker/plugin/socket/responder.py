@@ -7,8 +7,12 @@ that connection closes. When the daemon stops, the process responds itself: it a
 resources, which the next daemon detects, and refuses everything else with the reason. New requests wait for
 RESTART_TIME in case the daemon is restarting.
 
-The socket has one server at a time. A daemon locks SOCKET, so it can keep serving while this process
-restarts. If several responders run, the last to bind LEASE stays, and the others exit.
+On LEASE, the responder sends the descriptor, or the reason why it cannot. The daemon sends nothing but END.
+
+Only one process may accept connections on SOCKET at a time. If the responder restarts during a loan, the new
+responder does not know of that loan. So the daemon also locks the socket (``lockf``), and no responder
+accepts a connection while it is locked. If several responders run, the last to bind LEASE stays, and the
+others exit.
 
 Started by its path, with Python's standard library alone: RESPONDER.py SOCKET LEASE. systemd can start it
 with both sockets, so that Docker gets responses from boot on (``tulle-docker.socket``).
@@ -123,8 +127,8 @@ class Responder:
         self._lease_path = lease
         self._lease_inode = _inode_of(lease)
         self._borrower: socket.socket | None = None
-        """A daemon's connection to LEASE."""
-        self._lent = threading.Event()
+        """A daemon's connection to LEASE; None while the socket is not lent."""
+        self._lent = threading.Event()  # set during a loan, for the threads that wait for a daemon
         self._unlent_since = time.monotonic()
         """When a daemon last had the socket, or else when this process started."""
         self._listener = self._inherited.get(path) or _bound(path)
@@ -153,7 +157,7 @@ class Responder:
         """Serve until a daemon sends END, or another responder has taken over."""
         while True:
             ready = [key.fileobj for key, _ in self._selector.select(CHECK_INTERVAL)]
-            if not ready:
+            if not ready:  # idle, so check the files of the sockets
                 if _inode_of(self._lease_path) not in (None, self._lease_inode):
                     return  # another responder has bound LEASE
                 self._restore_files()
@@ -162,7 +166,7 @@ class Responder:
                     return
             elif self._lease_listener in ready:
                 self._lend()
-            else:
+            else:  # Docker connects to SOCKET, which is in the selector only while it is not lent
                 self._respond()
 
     def _restore_files(self) -> None:
@@ -175,6 +179,7 @@ class Responder:
                 self._listener = self._replaced(self._listener, self._path)
 
     def _replaced(self, listener: socket.socket, path: str) -> socket.socket:
+        """Close ``listener``, and return a new socket at ``path`` that takes its place in the selector."""
         new = _bound(path)
         self._selector.unregister(listener)
         listener.close()
@@ -211,7 +216,10 @@ class Responder:
             socket.send_fds(borrower, [b"yours"], [self._listener.fileno()])
 
     def _has_received_end(self) -> bool:
-        """Whether the daemon has sent END. If the daemon has stopped, take the socket back."""
+        """Read the daemon's connection, which has become readable, and return whether it has sent END.
+
+        After END, remove the files of the sockets. Otherwise the daemon has stopped, so take the socket back.
+        """
         borrower = self._borrower
         assert borrower is not None
         try:
@@ -235,6 +243,7 @@ class Responder:
         self._selector.register(self._listener, selectors.EVENT_READ)
 
     def _respond(self) -> None:
+        """Accept a connection from Docker. A thread handles it, because it may wait for a daemon."""
         if _is_locked(self._listener):  # by a daemon that borrowed it from the previous responder
             time.sleep(_LOCK_RETRY_DELAY)
             self._unlent_since = time.monotonic()
@@ -274,7 +283,8 @@ def _listens_at(listener: socket.socket, path: str) -> bool:
 
     This connects to the file, and compares the process that listens there with the creator of ``listener``.
     """
-    creator = socket.SOL_SOCKET, socket.SO_PEERCRED, _UCRED_SIZE  # the process that called ``listen``
+    # On both sockets, this option returns the process that has called ``listen``.
+    creator = socket.SOL_SOCKET, socket.SO_PEERCRED, _UCRED_SIZE
     with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_NONBLOCK) as probe:
         try:
             probe.connect(path)
@@ -323,7 +333,7 @@ def _from_systemd() -> dict[str, socket.socket]:
     sockets = [socket.socket(fileno=number) for number in range(_FIRST_FILE, _FIRST_FILE + count)]
     for sock in sockets:
         sock.setblocking(False)
-    return {str(socket.getsockname()): socket for socket in sockets}
+    return {str(sock.getsockname()): sock for sock in sockets}
 
 
 def main() -> None:
