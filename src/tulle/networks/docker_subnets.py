@@ -1,7 +1,7 @@
 """Keeps the cluster from using up the 31 subnets that Docker chooses from by default.
 
 Docker chooses the subnet of a new network before it calls the driver (``Controller.NewNetwork`` in moby 28's
-libnetwork, from ``localScopeDefaultNetworks``). If any host uses a subnet, all hosts *reserve* it, which
+libnetwork, from ``localScopeDefaultNetworks``). If any host uses a subnet, all hosts reserve it, which
 keeps their engines from choosing it. So the whole cluster shares Docker's 15 large subnets (/16) and 16 small
 subnets (/20).
 

@@ -1,6 +1,6 @@
 """What the two hosts of a ``project move`` tell each other. Both run the same version of tulle.
 
-The *source* is the host that has the project's data, and the *target* is the host that receives it.
+The *source* is the host that has the project's data, and the target is the host that receives it.
 """
 
 import msgspec
