@@ -89,11 +89,11 @@ def test_the_rendezvous_learns_which_peers_have_traffic(
 ) -> None:
     world.run(4)
     told = []
-    monkeypatch.setattr(low.direct_paths._rendezvous, "frames_sent", lambda *what: told.append(what))
+    monkeypatch.setattr(low.direct_paths._rendezvous, "frames_sent", lambda **what: told.append(what))
     ((path, _),) = low._open.values()
     low.sleeve.counted({path: PathCounters(5000, 5000, 5000, 0)}, world.now)
     low.direct_paths.relayed({PeerName(7)}, world.now)
-    assert told == [({PeerName(7)}, {HIGH: world.now.mono + BUSY_FOR}, world.now)]
+    assert told == [{"relayed": {PeerName(7)}, "direct": {HIGH: world.now.mono + BUSY_FOR}, "now": world.now}]
 
 
 def test_peers_with_direct_paths_are_dialled_with_longer_pauses(world: World, low: Host) -> None:
