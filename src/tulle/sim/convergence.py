@@ -115,7 +115,7 @@ def _networks(daemon: Daemon) -> object:
 
 
 def _containers(daemon: Daemon) -> object:
-    return daemon.node.containers.digest(fine=False, now=daemon.now)
+    return daemon.node.containers.digest(False, daemon.now)  # the short digest
 
 
 def _wrong_names(component: Sequence[Machine]) -> str:
