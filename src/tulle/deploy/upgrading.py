@@ -102,7 +102,7 @@ def package_for(host: Survey, package: Package) -> Package:
 
 
 def _running_version(host: Survey) -> str:
-    """The version of the host's daemon; without a daemon, that of the installed package."""
+    """The version of the host's daemon; without a daemon, the installed package's version."""
     version: str = host.report["Version"] if host.report else host.version
     return version
 

@@ -112,7 +112,7 @@ def create_parts(
             self_id=None,  # the ``Node`` sets the short id later
             mtu=config.mtu,
             port=port + 1,
-            watch_uid=rng.getrandbits(64),  # tells this run's echoes from those of an earlier daemon
+            watch_uid=rng.getrandbits(64),  # tells this run's echoes from an earlier daemon's echoes
             schedule=sleeve.schedule,  # all transports share it, so that their probes have common rounds
         ),
         sleeve=sleeve,

@@ -38,7 +38,7 @@ def installed_files(
     name: str, socket: str, cni: bool | None = None, has_pods: bool = False
 ) -> InstalledFiles | None:
     """The files of the daemon with this control socket; None unless it is the default socket, which the
-    plugins use. ``name`` is the plugins' name, which is also that of the shared network in the engines.
+    plugins use. ``name`` is the plugins' name, which is also the shared network's name in the engines.
     """
     return InstalledFiles(name, cni, has_pods=has_pods) if socket == DEFAULT_SOCKET else None
 

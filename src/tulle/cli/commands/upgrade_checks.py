@@ -1,6 +1,6 @@
 """The part of ``host upgrade`` that finds out who would lose access, before any host changes.
 
-The checks themselves (``tulle.deploy.checks``) are those of the new version. ``check_hosts`` runs them on
+The checks themselves (``tulle.deploy.checks``) come from the new version. ``check_hosts`` runs them on
 each host through a ``Shell``. ``check_this_host`` is ``host upgrade --check`` without arguments.
 """
 

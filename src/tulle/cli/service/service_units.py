@@ -1,4 +1,4 @@
-"""Tells the systemd unit files that tulle has written from those of an administrator.
+"""Tells the systemd unit files that tulle has written from an administrator's unit files.
 
 Both kinds are in /etc/systemd/system, and tulle never replaces or removes an administrator's. A unit that
 tulle writes begins with a line that has the checksum of the rest, so an edit makes it the administrator's.

@@ -249,7 +249,7 @@ class Containers(AttachmentReconciler):
                 await uncancelled(self.withdraw(current.container.id, current.network, leaving))
 
     async def detach_all(self) -> None:
-        """Disconnect all containers except those of Docker's network driver.
+        """Disconnect all containers that Docker's network driver has not connected.
 
         Stopped containers lose their records too, so they are not connected at their next start.
         """

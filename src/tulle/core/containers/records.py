@@ -188,7 +188,7 @@ class ContainerRecords:
         """The record of a container that neither Docker nor Podman knows; None if it is not connected."""
         if not (endpoints := self._containers.endpoints.of(container_id)):
             return None
-        # Only an attachment for a Nomad job has a project. Its first name is that of its group in the job.
+        # Only an attachment for a Nomad job has a project. Its first name is its group's name in the job.
         attachments = self._containers.attachments.of(container_id)
         of_job = next((attachment for attachment in attachments if attachment.project), None)
         return ContainerRecord(

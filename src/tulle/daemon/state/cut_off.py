@@ -236,7 +236,7 @@ async def _is_cut_off(entry: CutOff, endpoints: Endpoints, inventory: Inventory)
     """
     if entry.was_stopped:
         return False
-    # Any endpoint counts, except for the networks of Docker's driver, which are checked one by one below.
+    # Any endpoint counts, except on Docker driver networks, which are checked one by one below.
     is_attached_again = endpoints.of(entry.container.id) and entry.engine != DOCKER_NETWORK.name
     if is_attached_again:
         return False

@@ -224,7 +224,7 @@ class Observer:
         return container.id in self._tolerated
 
     async def look(self, project: str, claims: Sequence[Claim]) -> Observations:
-        """Read the disk, and return a project's observations. ``claims`` are those of all hosts.
+        """Read the disk, and return a project's observations. ``claims`` come from all hosts.
 
         A container that has run or was removed since the last plan stays in the result until ``planned``.
         """

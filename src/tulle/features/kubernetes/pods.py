@@ -149,7 +149,7 @@ class Pods:
         try:
             with self._addresses.reserving(address):  # no other pod may choose it before ``attach`` claims it
                 async with protecting:
-                    # Policies check only new connections, so delete those of the address's previous pod.
+                    # Policies check only new connections, so delete the previous pod's connections.
                     await stale_connections.forget([address])
                     return await attach(request)
         except OSError as error:  # the runtime cleans up with DEL

@@ -28,7 +28,7 @@ def check_labels(container: ContainerInfo, is_connected: bool) -> list[Unapplied
 
     ``is_connected``: whether the container is on a tulle network.
 
-    Only the labels that the user has set apply (``labels.own``), not those of the image. ``labels.error``
+    Only the labels that the user has set apply (``labels.own``), not the image's labels. ``labels.error``
     says why the two cannot be told apart: either the image cannot be read, which leaves the labels
     ``undecided``, or the container's labels themselves are ``unreadable``.
     """

@@ -61,7 +61,7 @@ def _undeclared_networks(node: Node, container: ContainerInfo) -> list[str]:
 
 
 def _may_be_open(node: Node, container: ContainerInfo) -> bool:
-    """Whether the container may be on an open network that its Compose files declare as default-deny."""
+    """Whether the container may be on a network that lost the default deny of its Compose files."""
     expected_count = container.dropped_default_deny or 0
     if expected_count == 0 or node.networks is None:
         return False

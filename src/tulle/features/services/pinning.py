@@ -22,7 +22,7 @@ from tulle.text import some_of
 class Pinning:
     """``directory`` knows the hosts and the owners of data. ``channel`` has all hosts' container records.
 
-    Only ``labels.own`` applies: the labels that the user has set, without those of the image.
+    Only ``labels.own`` applies: the labels that the user has set, without the image's labels.
     """
 
     def __init__(self, directory: Directory, channel: ContainersChannel) -> None:

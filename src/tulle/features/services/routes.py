@@ -78,7 +78,7 @@ class ServiceRoutes:
         services = {container.id: existing_service(container, self._inventory) for container in containers}
         # Each group has the names of services that must run on the same host. ``services`` has an entry for
         # each container, so the replicas of one service may be in different groups.
-        all_groups = [{one.name for one in group} for group in groups(list(services.values()))]
+        all_groups = [{member.name for member in group} for group in groups(list(services.values()))]
         moving = set[str]().union(*(group for group in all_groups if service in group))
         owners = directory.owners(project)
 

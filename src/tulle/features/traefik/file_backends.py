@@ -2,7 +2,7 @@
 
 ``desired_backend`` decides that from the container's labels and networks. ``why_unserved`` explains for
 ``status`` why Traefik does not serve a container. ``own`` are the ``traefik.*`` labels that the container
-itself has, without those of its image.
+itself has, without its image's labels.
 """
 
 from collections.abc import Callable, Iterator, Sequence

@@ -3,7 +3,7 @@
 ``Firewall`` coordinates three parts:
 
 - ``MainTable`` writes tulle's own table, ``inet tulle``.
-- ``AcceptRules`` adds accept rules for the same traffic to the *foreign* tables, those of other firewalls.
+- ``AcceptRules`` adds accept rules for the same traffic to the *foreign* tables, which other firewalls own.
 - ``Diagnosis`` reports what the other firewalls still block.
 
 The daemon calls the ``set_*`` methods. A change of rules replaces the whole main table, and a change of

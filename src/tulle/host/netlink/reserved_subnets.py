@@ -33,7 +33,7 @@ def markers(taken: Iterable[IPv4Network], own: Iterable[IPv4Network]) -> set[IPv
 
 
 def reserve(bridge: int, addresses: set[IPv4Address]) -> None:
-    """Add routes for exactly these ``markers``, and remove those of other markers. Raises KernelRefused."""
+    """Add routes for exactly these ``markers``, and remove other markers' routes. Raises KernelRefused."""
     set_routes(bridge, netlink.MAIN_TABLE, addresses)
 
 

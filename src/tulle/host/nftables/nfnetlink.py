@@ -1,6 +1,6 @@
 """The netlink socket for nftables: it reads tables, and executes encoded changes as one atomic transaction.
 
-Message types and attribute numbers are those of linux/netfilter/nf_tables.h. A *member* or element is one
+Message types and attribute numbers come from linux/netfilter/nf_tables.h. A *member* or element is one
 entry of a set, as encoded attributes.
 """
 

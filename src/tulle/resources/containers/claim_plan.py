@@ -82,7 +82,7 @@ class Plan(NamedTuple):
 def plan(
     claims: Sequence[Claim], seen: Observations, deadlines: Deadlines, now: float, ports: PortUse = _NO_PORTS
 ) -> Plan:
-    """Decide this host's claims. ``claims`` are those of all hosts on the project.
+    """Decide this host's claims. ``claims`` come from all hosts on the project.
 
     Call it again whenever the claims have changed, even if its own result has changed them.
     """

@@ -368,7 +368,7 @@ def _with_state(container: ContainerInfo, members: readiness.Members, errors: li
 
 def _describe(database: Database, config: Config) -> ContainerInfo:
     """A new inventory entry, from a container's configuration. Blocking."""
-    binds = [  # those of the user, without Podman's own
+    binds = [  # the user's bind mounts, without Podman's own
         mount
         for mount in config.spec.mounts or ()
         if mount.type == "bind" and mount.destination in (config.user_volumes or ())

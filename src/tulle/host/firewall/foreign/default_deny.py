@@ -49,7 +49,7 @@ class DefaultDeny(NamedTuple):
     """One default deny. ``place``: its chain and position; for a drop policy, the end of the chain.
 
     ``scope``: the rule's own conditions for interfaces, protocols and IP versions. ``is_partial``: the rule,
-    or a jump that leads to it, has such conditions, so it drops only a part of the remaining traffic.
+    or a jump to it, has such conditions, so it drops only a part of the remaining traffic.
     """
 
     place: Place

@@ -99,7 +99,7 @@ class StartDelay:
             return False
 
     def _follow_directory(self) -> None:
-        """Lease the files of the containers that Docker has created, and release those of removed ones."""
+        """Lease the files of the containers that Docker has created, and end the leases of removed ones."""
         for container_id, is_new in self._watch.changes() if self._watch is not None else ():
             if is_new:
                 if self._lease(container_id, is_new=True) and self._uses_layers:
