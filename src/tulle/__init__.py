@@ -7,4 +7,4 @@ kernel and the disk. The application ring (such as ``core``, ``features``, ``dae
 the two. ``docs/dev/architecture.md`` has the full map.
 """
 
-__version__ = "0.16.90"
+__version__ = "0.17.0"
