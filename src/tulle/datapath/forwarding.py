@@ -22,7 +22,7 @@ For each new ``MeshView``, ``Forwarding._compute`` does this:
 """
 
 import math
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Container, Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Protocol
 
@@ -148,25 +148,30 @@ class Forwarding:
         self._computed_for: MeshView | None = None
         """The view from which the tables were computed; None if they must be computed again."""
 
-    def update(self, view: MeshView, now: Instant) -> Tables:
-        """The tables for this view. What is known of peers that have become unreachable is kept."""
+    def update(self, view: MeshView, now: Instant, silent: Container[ShortId] = ()) -> Tables:
+        """The tables for this view. What is known of peers that have become unreachable is kept.
+
+        ``silent``: the hosts without a daemon whose kernels have stopped replying to echoes.
+        """
         if view != self._computed_for:
-            self._compute(view, now)
+            self._compute(view, now, silent)
             self._computed_for = view
         return self.tables
 
-    def _compute(self, view: MeshView, now: Instant) -> None:
+    def _compute(self, view: MeshView, now: Instant, silent: Container[ShortId]) -> None:
         """The four steps in the module's docstring."""
         reachable = frozenset(view.routes.unicast) | {view.me}
         self._record_outages(view, reachable | view.former_members, now.mono)
-        self._end_outages(view, reachable, now)
+        self._end_outages(view, reachable, now, silent)
         tables = build(self._with_kept_hops(view), self.without_daemon(), self.tables)
         self.tables = _delay_parents(tables, self._last_trees, now.mono)
         self._last_trees |= self.tables.trees
 
-    def _end_outages(self, view: MeshView, reachable: frozenset[PeerName], now: Instant) -> None:
+    def _end_outages(
+        self, view: MeshView, reachable: frozenset[PeerName], now: Instant, silent: Container[ShortId]
+    ) -> None:
         """Remove the outages of the peers that are back, but keep their hops. This also updates ``_last``."""
-        answering = self.outages.answering_hops(now.mono)  # hops that return echoes; read before the removal
+        answering = self.outages.answering_hops(silent)  # hops that return echoes; read before the removal
         owners = {short_id: name for name, short_id in view.short_ids.items()}
         returned = self.outages.remove_returned(owners, reachable)  # the direct hop of each removed outage
         self._remember(view, reachable, returned)

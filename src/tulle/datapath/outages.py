@@ -19,7 +19,6 @@ from collections.abc import Callable, Container, Mapping
 import msgspec
 
 from tulle.datapath.tables import SHORT_IDS, Hop, ShortId, Tables, Tree
-from tulle.datapath.watch import REPORT_INTERVAL
 from tulle.mesh.outages import RESTART, SILENCE
 from tulle.mesh.peer_addresses import Address
 from tulle.mesh.peername import PeerName
@@ -137,11 +136,11 @@ class Outages:
             host.unexpected = min(host.unexpected, now)  # keep the time of the first such reply
         return host
 
-    def answering_hops(self, now: float) -> set[Hop]:
-        """The direct hops whose kernels have just replied. ``answered`` is called only about once in each
-        ``REPORT_INTERVAL``, so a reply counts for two intervals."""
-        recent = (host for host in self.known.values() if now < host.heard + 2 * REPORT_INTERVAL)
-        return {host.direct for host in recent if host.direct and host.has_replied}
+    def answering_hops(self, silent: Container[ShortId]) -> set[Hop]:
+        """The direct hops whose kernels have replied, except the ``silent`` hosts, which have missed their
+        echoes since. The age of a reply proves nothing: a stalled daemon sends no echoes."""
+        replied = (host for host in self.known.values() if host.has_replied and host.short_id not in silent)
+        return {host.direct for host in replied if host.direct}
 
     def forget(self, name: PeerName, ip: str | None) -> bool:
         """A user has removed this host. Returns whether it had an outage.

@@ -54,12 +54,12 @@ class FailureWatch:
         """The hosts with a route at the last ``tables_computed``."""
         self.hosts = HostStates(parts.mesh.label, names.directory.failed)
         self._stale_routes = StaleRoutes(parts.mesh, parts.versions)
-        self._silent_ids: set[ShortId] = set()  # the watched hosts whose latest echoes have timed out
+        self.silent_ids: set[ShortId] = set()  # the watched hosts whose latest echoes have timed out
         self._saved_peers = _previous_neighbours_by_address(parts)
 
     def allow_for_stall(self, now: Instant) -> None:
         """If this daemon itself was suspended, give the watched hosts more time before they expire."""
-        self._forwarding.outages.allow_for_stall(self._silent_ids, now.mono)
+        self._forwarding.outages.allow_for_stall(self.silent_ids, now.mono)
 
     def tick(self, now: Instant) -> bool:
         """Do what is due. Returns whether the forwarding tables must be computed again."""
@@ -72,16 +72,16 @@ class FailureWatch:
 
     def echoes_timed_out(self, short_id: ShortId) -> None:
         """The kernel of a host without a route has stopped replying. ``update_states`` must follow."""
-        self._silent_ids.add(short_id)
+        self.silent_ids.add(short_id)
 
     def echo_replied(self, short_id: ShortId) -> None:
         """The kernel of a watched host has replied to an echo."""
-        self._silent_ids.discard(short_id)
+        self.silent_ids.discard(short_id)
         self.update_states()
 
     def forwards_to(self, short_id: ShortId) -> bool:
         """Whether the tables have a route to this host, and it has not failed. Its peer ID may be unknown."""
-        return short_id in self._forwarding.tables.routes and short_id not in self._silent_ids
+        return short_id in self._forwarding.tables.routes and short_id not in self.silent_ids
 
     def tables_computed(self, now: Instant) -> None:
         """Choose the hosts that get echoes, now that there are new forwarding tables."""
@@ -91,7 +91,7 @@ class FailureWatch:
         via_relay = dict.fromkeys(self._stale_routes.to_probe, True) | self._forwarding.echoes_via_relay()
         has_routes = bool(self.routed or self._direct_paths.hops())
         self._vxlan.watch(via_relay, now, self._suspects(), has_routes=has_routes)
-        self._silent_ids &= via_relay.keys()
+        self.silent_ids &= via_relay.keys()
         self.update_states()
 
     def _suspects(self) -> set[ShortId]:
@@ -119,7 +119,7 @@ class FailureWatch:
         once_replied_ids = {short_id for short_id, outage in outages.items() if outage.has_replied}
         # A host can be in both of the next sets. ``Evidence.silent`` then takes precedence.
         once_replied = {host for host, short_ids in watched.items() if short_ids & once_replied_ids}
-        silent_now = {host for host, short_ids in watched.items() if short_ids <= self._silent_ids}
+        silent_now = {host for host, short_ids in watched.items() if short_ids <= self.silent_ids}
         evidence = Evidence(
             known={*described, *watched, *routed} - {mesh.self_name},
             removed=self.former_members,

@@ -164,11 +164,11 @@ class Routing:
         # because even a path that does not work yet needs a hop for its probes. Links take precedence.
         if wireguard_hops := self._direct_paths.direct():
             view = replace(view, direct={**wireguard_hops, **view.direct})
-        tables = self._forwarding.update(view, now)
+        tables = self._forwarding.update(view, now, self.watch.silent_ids)
         # After a revocation, a host with neither a daemon nor a key may be the revoked host, and is dropped.
         has_dropped_hosts = self.outages.forget_keyless()
         if has_dropped_hosts:
-            tables = self._forwarding.update(view, now)
+            tables = self._forwarding.update(view, now, self.watch.silent_ids)
         self.watch.tables_computed(now)
         without_daemon = {host.name for host in self._forwarding.without_daemon() if host.name is not None}
         may_be_alive = without_daemon | self._mesh.routes.unicast_all.keys()

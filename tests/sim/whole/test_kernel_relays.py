@@ -70,6 +70,26 @@ def test_traffic_continues_without_a_daemon(host: int) -> None:
     assert kernel_relay(cluster) == 1
 
 
+def test_a_daemon_that_stalls_after_its_start_keeps_the_path() -> None:
+    """On a busy machine, seconds can pass between the first echo reply and the new daemon's return to the
+    mesh. A detour over the sleeve, which has no session yet, would lose frames."""
+    cluster = relayed_cluster()
+    clock, machines = cluster.world.clock, cluster.world.machines
+    kernel, target, pings = machines[2].kernel, machines[3].kernel.tables.self_id, 100
+    assert target is not None
+    for milliseconds in range(10, 120, 12):  # from before the first echo reply, until the host is back
+        cluster.play(Crash(2), 1, Start(2))
+        clock.run_until(clock.mono + milliseconds / 1000)
+        cluster.play(Stall(2, 5))
+        clock.run_until(clock.mono + 4.99)
+        before = kernel.ping_replies.total()
+        for _ in range(pings):  # the monitor's two pings a second would miss a short gap
+            kernel.ping(target)
+            clock.run_until(clock.mono + 0.005)
+        clock.run_until(clock.mono + 1)
+        assert kernel.ping_replies.total() - before == pings, milliseconds
+
+
 @pytest.mark.parametrize("order", [(1, 2, 3), (2, 3, 1), (3, 1, 2)], ids=str)
 @pytest.mark.long
 def test_traffic_continues_without_all_daemons(order: tuple[int, ...]) -> None:

@@ -442,6 +442,18 @@ def test_peers_without_a_short_id_are_left_out() -> None:
     assert tables.trees[ShortId(1)].children == ()
 
 
+def test_a_hop_that_has_fallen_silent_does_not_wait_for_the_link() -> None:
+    network = Network([(1, 2), (2, 3), (1, 3)])
+    forwarding = network.nodes[1].forwarding
+    network.kill(3)
+    forwarding.outages.answered(ShortId(3), network.now.mono)
+    network.revive(3)
+    network.links.remove(frozenset((1, 3)))
+    network.connections = {1: frozenset({2}), 2: frozenset({1, 3}), 3: frozenset({2})}
+    tables = forwarding.update(network.picture(1), network.now, silent={ShortId(3)})
+    assert tables.routes[ShortId(3)] == network.hop(1, 2)
+
+
 @pytest.mark.parametrize("kernel_answers", [True, False])
 def test_a_working_hop_waits_for_the_link_to_a_restarted_daemon(kernel_answers: bool) -> None:
     network = Network([(1, 2), (2, 3), (1, 3)])
