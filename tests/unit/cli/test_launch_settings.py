@@ -68,6 +68,16 @@ def test_flags_and_variables_take_precedence(launch: Launch, monkeypatch: pytest
     assert (options.mtu, options.no_dns, options.peers) == (1280, False, ())
 
 
+@pytest.mark.parametrize(
+    ("word", "field"),
+    [("--nodiscovery=false", "no_discovery"), ("-no-dns=0", "no_dns"), ("--plugin=true", "no_plugin")],
+)
+def test_weave_nets_spellings_turn_a_stored_switch_off(launch: Launch, word: str, field: str) -> None:
+    settings = f"TULLE_{field.upper()}=1"
+    assert getattr(launch(settings, personality=WEAVE), field)
+    assert not getattr(launch(settings, word, personality=WEAVE), field)
+
+
 def test_a_given_password_replaces_the_stored_one(launch: Launch, tmp_path: Path) -> None:
     (tmp_path / "password").write_text("wfvAwt7sj\n")
     stored = launch(f"TULLE_PASSWORD_FILE={tmp_path}/password").password

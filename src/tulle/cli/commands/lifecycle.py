@@ -40,13 +40,13 @@ def stop(session: Session, as_json: bool) -> None:
     """
     client = session.client
     pid = client.pid()  # None if no daemon responds
-    if session.personality is WEAVE and service.manages(session) and os.path.lexists(systemctl.AT_BOOT):
-        systemctl.set_enabled(False)  # as with Weave Net, whose stopped router does not start at boot
     was_starting = pid is None and _stop_starting_service(session)
     if not was_starting:
         with may_be_missing(session, NotRunning):  # as ``weave``, a missing daemon only causes a note
             client.post("stop")
             wait_until_exited(client, pid)
+    if session.personality is WEAVE and service.manages(session) and os.path.lexists(systemctl.AT_BOOT):
+        systemctl.set_enabled(False)  # as with Weave Net, whose stopped router does not start at boot
     if as_json:
         say_result(was_starting or pid is not None)
 

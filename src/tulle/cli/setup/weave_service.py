@@ -10,7 +10,7 @@ The settings file holds environment *variables*, such as ``TULLE_DNS_DOMAIN``. A
 """
 
 import os
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from pathlib import Path
 from typing import Any
 
@@ -49,11 +49,17 @@ _EXCLUDED_BY = {
 """For each flag, the stored settings that conflict with it, and that a launch with this flag removes."""
 
 
-def launch_service(session: Session, flags: Mapping[str, Any], options: LaunchOptions, at_boot: bool) -> bool:
+def launch_service(
+    session: Session,
+    flags: Mapping[str, Any],
+    options: LaunchOptions,
+    at_boot: bool,
+    turned_off: Collection[str] = (),
+) -> bool:
     """Start the service, or restart it if the launch changes a setting. Returns whether it did either.
 
     ``flags``: what the script has given. ``options``: the same after parsing. ``at_boot``: enable the
-    service. Raises UserError.
+    service. ``turned_off``: the switches that the script has set to false. Raises UserError.
     """
     old_variables, is_running = service_settings.variables(), service.runs_daemon(session)
     stored, previous_launch = _options(old_variables), launched_fields(old_variables)
@@ -69,7 +75,7 @@ def launch_service(session: Session, flags: Mapping[str, Any], options: LaunchOp
         if new_password is not None:
             require_same_cluster(session, shared={}, password=options.password)
         _require_password_file(session, stored)
-    changes = _changes(stored, previous_launch, wanted)
+    changes = _changes(stored, (*previous_launch, *turned_off), wanted)
     if not is_running:
         changes = {**_first_settings(session, stored), **changes}
     variables = changed_variables(old_variables, changes)
@@ -120,14 +126,14 @@ def _as_setting(field: str, value: Any, options: LaunchOptions) -> Value:
 
 
 def _changes(
-    stored: Mapping[str, Value], launched: tuple[str, ...], wanted: Mapping[str, Value]
+    stored: Mapping[str, Value], dropped: tuple[str, ...], wanted: Mapping[str, Value]
 ) -> dict[str, Value | None]:
     """The settings to write, or to remove (None), so that this launch replaces the previous launch.
 
-    ``stored``: the current settings. ``launched``: the fields that the previous launch has set. ``wanted``:
-    the settings of this launch.
+    ``stored``: the current settings. ``dropped``: the fields that the previous launch has set, or that this
+    launch turns off. ``wanted``: the settings of this launch.
     """
-    replaced = {*launched, *(other for field in wanted for other in _EXCLUDED_BY.get(field, ()))}
+    replaced = {*dropped, *(other for field in wanted for other in _EXCLUDED_BY.get(field, ()))}
     removed: dict[str, Value | None] = dict.fromkeys(replaced & (stored.keys() - wanted.keys()))
     return removed | {
         field: value
