@@ -147,7 +147,7 @@ class PodmanInventory:
         for database in map(Database, self._storages(container_id, engine)):
             if (config := database.config(container_id)) is not None:
                 healthy = readiness.starts_healthy(config)
-                container = structs.replace(_describe(database, config), healthy=healthy)
+                container = structs.replace(describe(database, config), healthy=healthy)
                 compose_files_unreadable = container.dropped_default_deny is None
                 # The network policy tolerates that only if the container has run before (see
                 # ``lost_default_deny`` in ``features.policy``). The next poll may be too late for that check.
@@ -280,7 +280,7 @@ class PodmanInventory:
             for config, state, networks in snapshot.containers:
                 container = known.get(config.id)
                 if container is None and (config.network_of in known or _has_labels(config)):
-                    container = _describe(database, config)  # a new sidecar, or a new container with labels
+                    container = describe(database, config)  # a new sidecar, or a new container with labels
                 if container is None:
                     continue
                 container = _refreshed(container, database, config, state)
@@ -332,14 +332,14 @@ def _refreshed(container: ContainerInfo, database: Database, config: Config, sta
     """
     lacks_newer_fields = container.may_have_data and container.other_mounts is None
     if lacks_newer_fields:  # an earlier release of tulle has stored this entry
-        read = _describe(database, config)
+        read = describe(database, config)
         labels = container.labels.with_directory(config.labels or {})
         container = structs.replace(with_data_of(container, read), labels=labels, hostname=read.hostname)
     container = structs.replace(container, has_run=state.has_run, pid=state.pid)
     if not container.namespace:  # a connected container may still be starting: keep its state
         container = structs.replace(container, name=config.name, state=RunState.STOPPED)
     if state.runs and container.labels.error:  # try again to read the labels
-        container = structs.replace(container, labels=_describe(database, config).labels)
+        container = structs.replace(container, labels=describe(database, config).labels)
     return container
 
 
@@ -366,7 +366,7 @@ def _with_state(container: ContainerInfo, members: readiness.Members, errors: li
     return structs.replace(container, state=readiness.run_state(members), healthy=healthy)
 
 
-def _describe(database: Database, config: Config) -> ContainerInfo:
+def describe(database: Database, config: Config) -> ContainerInfo:
     """A new inventory entry, from a container's configuration. Blocking."""
     binds = [  # the user's bind mounts, without Podman's own
         mount
