@@ -5,6 +5,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 from plugin_containers import address, ipam_driver, start
 
+from lab import wait_until
 from lab.engines import IMAGE, Engine
 
 CREATE = "network", "create", "-d", "tulle"
@@ -64,3 +65,15 @@ def test_composes_networks_get_tulles_allocator_before_its_first_container(joine
     assert [ipam_driver(first, name) for name in names] == ["tulle"] * len(names)
     for name in names:
         second.wait_network(name)
+
+
+def test_an_up_that_has_seen_the_network_survives_another_hosts_down(joined: list[Engine]) -> None:
+    """Compose finds the copy before tulle removes it, and so only creates and starts its containers."""
+    first, second = joined
+    assert first.api("POST", "/networks/create", {"Name": "moved", **FROM_COMPOSE})[0] == 201
+    first.docker("run", "--rm", "--network", "moved", IMAGE, "true")
+    second.wait_network("moved")
+    first.docker("network", "rm", "moved")
+    wait_until(lambda: second.api("GET", "/networks/moved")[0] == 404)
+    start(second, "arrived", network="moved")
+    first.wait_network("moved")

@@ -9,6 +9,6 @@ A copy cannot be changed, only removed and created again, which gives it a new D
 - From the engine to the cluster: ``network_publisher``, ``requested_subnets``, ``id_keeping``,
   ``network_lifecycle``.
 - From the cluster to the engine: ``copy_planner``, ``network_plan``, ``engine_copies``, ``copy_settings``,
-  ``network_merger``. ``removal`` is for leaving the cluster.
+  ``network_merger``, ``pruned_copies``. ``removal`` is for leaving the cluster.
 - Replacing a network unnoticed: ``ipam_change``, ``creation_delay``, ``start_delay``, ``compose_delay``.
 """

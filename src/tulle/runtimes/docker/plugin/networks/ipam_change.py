@@ -12,7 +12,7 @@ replaces it only while the command that needs it is waiting:
   with those versions, the network therefore stays only until Compose runs, which ``compose_delay`` holds up.
 
 ``id_keeping`` decides which networks keep Docker's IPAM driver. ``copy_planner`` decides when to replace a
-network whose containers have already run.
+network whose containers have already run. Starts are also delayed for ``pruned_copies``.
 """
 
 import asyncio
@@ -32,6 +32,7 @@ from tulle.runtimes.docker.plugin.networks.engine_networks import (
 )
 from tulle.runtimes.docker.plugin.networks.id_keeping import keeps_dockers_ipam
 from tulle.runtimes.docker.plugin.networks.network_records import NetworkRecords
+from tulle.runtimes.docker.plugin.networks.pruned_copies import PrunedCopies
 from tulle.runtimes.docker.plugin.networks.start_delay import StartDelay
 
 
@@ -57,9 +58,10 @@ class IpamChange:
         records: NetworkRecords,
         lock: asyncio.Lock,
         replace: Callable[[ListedNetwork, Network], Awaitable[None]],
+        pruned: PrunedCopies,
     ) -> None:
         self._engine, self._networks, self._records = engine, networks, records
-        self._lock, self._replace = lock, replace
+        self._lock, self._replace, self._pruned = lock, replace, pruned
         self._starts, self._compose = StartDelay(self._before_start), ComposeDelay(self._before_compose)
         self._unused: dict[str, ListedNetwork] = {}
         """The networks that wait for their first container, by Docker ID."""
@@ -94,6 +96,9 @@ class IpamChange:
         self._unused = {ident: listed for ident, listed in known.items() if self._can_change(listed)}
         if self._unused:
             self._begin_delays(engine)
+        elif self._pruned.by_name and not self._is_stopping:
+            self._compose.end()
+            self._delay_starts(engine)
         else:
             self._end_delays()
 
@@ -114,9 +119,12 @@ class IpamChange:
         await self._compose.stop()
 
     def _begin_delays(self, engine: Info, stopped: Iterable[str] = ()) -> None:
+        self._delay_starts(engine, stopped)
+        self._compose.begin(engine)
+
+    def _delay_starts(self, engine: Info, stopped: Iterable[str] = ()) -> None:
         asyncio.get_running_loop().add_signal_handler(file_leases.SIGNAL, self._serve_waiting)
         self._starts.begin(engine, stopped)
-        self._compose.begin(engine)
 
     def _end_delays(self) -> None:
         self._starts.end()
@@ -141,18 +149,20 @@ class IpamChange:
         return not has_running_container
 
     async def _before_start(self, container_id: str) -> None:
-        """Replace the waiting networks of a container that is about to start.
+        """Replace the waiting networks of a container that is about to start, and restore its pruned ones.
 
         While ``_is_creating``, the new network is not in ``_unused`` yet, and may be one of them.
         """
-        if not (self._unused or self._is_creating):
+        if not (self._unused or self._is_creating or self._pruned.by_name):
             return
         names = {
             name for each in await self._engine.containers_among([container_id]) for name in each.networks
         }
-        if not self._is_creating and all(listed.name not in names for listed in self._unused.values()):
+        waiting = {listed.name for listed in self._unused.values()}.union(self._pruned.by_name)
+        if not self._is_creating and names.isdisjoint(waiting):
             return
         async with self._lock:  # also keeps this container waiting while another causes a replacement
+            await self._pruned.restore(names)
             await self._replace_if_free([each for each in self._unused.values() if each.name in names])
 
     async def _before_compose(self) -> None:

@@ -67,6 +67,7 @@ from tulle.runtimes.docker.plugin.networks.network_records import (
 from tulle.runtimes.docker.plugin.networks.network_recovery import NetworkRecovery
 from tulle.runtimes.docker.plugin.networks.network_status import NetworkStatus
 from tulle.runtimes.docker.plugin.networks.network_sync import NetworkSync
+from tulle.runtimes.docker.plugin.networks.pruned_copies import PrunedCopies
 
 log = logging.getLogger(__name__)
 
@@ -116,7 +117,10 @@ class IsolatedNetworkSync(NetworkSync):
         """The networks of the engine when it was last synchronized."""
         self._subnet_shortage: list[Problem] = []
         self._synchronizing = asyncio.Lock()
-        self.ipam_change = IpamChange(engine, networks, records, self._synchronizing, self._replace_new)
+        self._pruned = PrunedCopies(engine, networks, records, self._copies)
+        self.ipam_change = IpamChange(
+            engine, networks, records, self._synchronizing, self._replace_new, self._pruned
+        )
         self._user_creations: set[str] = set()
         """The Docker IDs of the networks in ``follow_creation``."""
 
@@ -269,7 +273,9 @@ class IsolatedNetworkSync(NetworkSync):
             removed = (copied | self.lifecycle.needs.needed) - self.networks.channel.live.keys()
             if removed:  # from the cluster, but still copied or needed here
                 await self.lifecycle.read_needs()
-            should_retry = self.lifecycle.finish_removals()
+            await self._pruned.restore_needed()
+            self._pruned.follow(copied - self.networks.channel.live.keys())
+            should_retry = self.lifecycle.finish_removals() or bool(self._pruned.by_name)
             # 3. Empty the copies of networks that were created twice, so that step 4 can replace them.
             await self._merger.vacate(records, self._listed, self.status)
             should_retry |= bool(self._merger.vacated)

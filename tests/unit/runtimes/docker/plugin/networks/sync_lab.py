@@ -23,7 +23,7 @@ from tulle.networks.host_advertisements import Fact, has_containers_on, has_lega
 from tulle.networks.network import Network
 from tulle.problems import Problem
 from tulle.runtimes.docker.client import DockerClient, EngineRefused
-from tulle.runtimes.docker.plugin.networks import network_lifecycle, network_status
+from tulle.runtimes.docker.plugin.networks import network_lifecycle, network_status, pruned_copies
 from tulle.runtimes.docker.plugin.networks.isolated_network_sync import IsolatedNetworkSync
 from tulle.runtimes.docker.plugin.networks.network_reconciler import NetworkReconciler
 from tulle.runtimes.docker.plugin.networks.network_records import NetworkRecord, NetworkRecords
@@ -228,7 +228,7 @@ def tell_from_elsewhere(engine: FakeEngine, *facts: Fact) -> None:
 
 
 def let_time_pass(monkeypatch: pytest.MonkeyPatch) -> None:
-    for module in (grace_period, network_lifecycle, network_status):
+    for module in (grace_period, network_lifecycle, network_status, pruned_copies):
         monkeypatch.setattr(module, "time", SimpleNamespace(monotonic=lambda: time.monotonic() + 3600))
 
 

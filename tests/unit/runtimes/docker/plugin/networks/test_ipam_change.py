@@ -12,10 +12,19 @@ from unittest.mock import patch
 import msgspec
 import pytest
 
-from runtimes.docker.plugin.networks.sync_lab import PROJECT, FakeEngine, Here, new_engine, use_elsewhere
+from runtimes.docker.plugin.networks.sync_lab import (
+    NOW,
+    PROJECT,
+    FakeEngine,
+    Here,
+    let_time_pass,
+    new_engine,
+    use_elsewhere,
+)
 from testlib.problem_codes import provoked_alone
 from tulle.host.concurrency.waiting import wait_until
 from tulle.networks.host_advertisements import uses_network
+from tulle.networks.network import Network
 from tulle.problems import Code
 from tulle.runtimes.docker.client import EngineUnreachable
 from tulle.runtimes.docker.plugin.networks import (
@@ -270,6 +279,45 @@ async def test_composes_network_waits_for_the_start_of_an_existing_container(
     assert ipam_drivers(engine) == ["default"]
     await start(hostname)
     assert ipam_drivers(engine) == ["tulle"]
+
+
+async def remove_elsewhere(engine: FakeEngine, pruned: bool = True) -> Network:
+    """Another host creates a network and removes it, and this engine loses its copy."""
+    engine.has_unique_names = True
+    engine.ours.publisher.engine_info = await engine.info()
+    network = engine.ours.networks.create(Network(name="shop", subnet=SUBNET, labels=PROJECT))
+    await engine.synchronize()
+    engine.ours.networks.channel.remove(network, NOW, pruned)
+    await engine.synchronize()
+    await engine.synchronize()
+    assert not engine.there
+    return network
+
+
+@pytest.mark.parametrize("starts", [True, False])
+async def test_a_network_returns_for_an_up_that_has_seen_it_just_after_another_hosts_down(
+    engine: FakeEngine, tmp_path: Path, starts: bool
+) -> None:
+    network = await remove_elsewhere(engine)
+    hostname = await add_container(engine, tmp_path)
+    await (start(hostname) if starts else engine.synchronize())
+    assert (ipam_drivers(engine), engine.ours.networks.all()) == (["tulle"], [network])
+    await engine.synchronize()
+    assert ipam_drivers(engine) == ["tulle"]
+
+
+@pytest.mark.parametrize("reason", ["removed by name", "too late", "now a bridge", "other network"])
+async def test_a_removed_network_does_not_return_for_other_starts(
+    engine: FakeEngine, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, reason: str
+) -> None:
+    await remove_elsewhere(engine, pruned=reason != "removed by name")
+    if reason == "too late":
+        let_time_pass(monkeypatch)
+        assert not await engine.synchronize()
+    elif reason == "now a bridge":
+        engine.there["bridge"] = {"Id": "bridge", "Name": "shop", "IPAM": {"Driver": "default"}}
+    await start(await add_container(engine, tmp_path, "blog" if reason == "other network" else "shop"))
+    assert engine.ours.networks.all() == []
 
 
 async def test_a_starting_engine_is_not_delayed(engine: FakeEngine, tmp_path: Path) -> None:
