@@ -31,16 +31,17 @@ def test_a_container_returns_despite_its_former_endpoint(
         "Address": f"{former['IPAddress']}/{former['IPPrefixLen']}",
         "MacAddress": former["MacAddress"],
     }
+    if network == "blog":  # the address is still allocated too
+        (found,) = (each for each in one.host.json("network", "ls")["networks"] if each["name"] == network)
+        pool = f"{found['subnet']} {found['subnet']} {found['id']}"
+        one.call_driver("IpamDriver.RequestAddress", PoolID=pool)
     one.call_driver("NetworkDriver.CreateEndpoint", **endpoint, Interface=interface)
     one.start()
     state = one.inspect(server)["State"]
     assert state["Running"], state["Error"]
-    current = one.inspect(server)["NetworkSettings"]["Networks"][network]
-    # Before Docker 29, tulle's IPAM driver may not know who asks, and then chooses a new address.
-    expected = current if network == "blog" else former
     ping = "ping", "-c", "1", "-W", "1", server
-    assert expected["IPAddress"] in wait_until(lambda: two.inside(client, *ping))
-    assert one.inside(server, "cat", "/sys/class/net/eth0/address") == expected["MacAddress"]
+    assert former["IPAddress"] in wait_until(lambda: two.inside(client, *ping))
+    assert one.inside(server, "cat", "/sys/class/net/eth0/address") == former["MacAddress"]
     assert f"finds the name {client}" in one.host.tulle("trace", server, client)
 
     one.call_driver("NetworkDriver.DeleteEndpoint", **endpoint)  # as the garbage collection does later
