@@ -43,7 +43,10 @@ def network_changed(where: str) -> str:
 
     ``where`` says where these containers run, such as "on h2" or "there".
     """
-    return f"run `docker compose up -d --force-recreate` with the changed file {where}"
+    return (
+        f"run `tulle project up --force-recreate` with the changed file {where}; if you started them with"
+        " Compose itself, run `docker compose up -d --force-recreate` for the same services instead"
+    )
 
 
 def allowlist_note(rule: str) -> str:
