@@ -58,8 +58,9 @@ class _PendingTakeover:
     ticket: int
     peer: PeerName
     force: bool
-    deadline: float  # at first after ``OTHERS_TIMEOUT``; extended if an owner is still silent then
-    owners_deadline: float  # after ``OWNERS_TIMEOUT``: the extended deadline
+    deadline: float  # after ``OTHERS_TIMEOUT``
+    owners_deadline: float  # after ``OWNERS_TIMEOUT``
+    awaits_only_owners: bool = False  # ``deadline`` has passed
     unanswered: set[PeerName] = field(default_factory=set)  # the peers whose ring has not arrived
     in_use: dict[PeerName, Iterable[int]] = field(default_factory=dict)  # see ``in_use_received``
 
@@ -156,7 +157,8 @@ class Takeovers:
 
     def next_deadline(self) -> float:
         """When the next takeover has waited long enough."""
-        return min((takeover.deadline for takeover in self._pending), default=float("inf"))
+        due = (each.owners_deadline if each.awaits_only_owners else each.deadline for each in self._pending)
+        return min(due, default=float("inf"))
 
     def _recipient(self, takeover: _PendingTakeover, unasked: Iterable[PeerName]) -> PeerName:
         """The peer that gets the ranges. Peers that remove the same host should choose alike."""
@@ -188,7 +190,7 @@ class Takeovers:
             if not takeover.unanswered or has_timed_out:
                 self._finish(takeover, silent_owners, now)
             elif is_due:  # an owner is silent, and gets more time
-                takeover.deadline = takeover.owners_deadline
+                takeover.awaits_only_owners = True
 
     def _finish(self, takeover: _PendingTakeover, silent_owners: set[PeerName], now: Instant) -> None:
         self._pending.remove(takeover)

@@ -83,6 +83,15 @@ def test_peers_without_ranges_have_a_short_timeout() -> None:
     assert isinstance(office.result(), TakenOver)
 
 
+def test_a_late_owner_does_not_extend_the_timeout_of_peers_without_ranges() -> None:
+    office = Office(B, C, NOBODY)
+    office.start()
+    office.answer(B)
+    office.tick(OTHERS_TIMEOUT)
+    office.takeovers.ring_received(C, NOW.later(OTHERS_TIMEOUT + 1))
+    assert isinstance(office.result(), TakenOver)
+
+
 def test_a_takeover_waits_for_owners_and_names_those_that_do_not_answer() -> None:
     office = Office(B, C)
     office.start()
