@@ -6,7 +6,8 @@ containers start only on that Docker network, so replacing it at their start (``
 
 A file lease on Compose's executable makes the next ``docker compose`` command wait before it runs. The kernel
 grants the lease only while no process runs that file, so no Compose command is in progress while tulle has
-it. Only engines before Docker 28 get this delay: Compose 2.30, which does not need it, is older than 28.
+it. The plugin is delayed only before Docker 28: Compose 2.30, which does not need it, is older than 28. A
+standalone Compose is not upgraded with Docker, so it is delayed with any engine.
 """
 
 import asyncio
@@ -28,6 +29,8 @@ EXECUTABLES = tuple(
     for prefix in ("/usr/local/lib", "/usr/local/libexec", "/usr/lib", "/usr/libexec")
 )
 """Where Docker's command line finds the Compose plugin of the system."""
+STANDALONE = Path("/usr/local/bin/docker-compose")
+"""Where Compose's manual installs the standalone executable. A symbolic link there points to the plugin."""
 
 RETRY_DELAY = 1.0
 """Seconds between attempts to lease the executable, which fail while Compose runs or is not installed."""
@@ -43,12 +46,17 @@ class ComposeDelay:
 
     def __init__(self, before_compose: Callable[[], Awaitable[None]]) -> None:
         self._before_compose = before_compose
+        self._executables: list[Path] = []
         self._leases: dict[Path, int] = {}  # the descriptors that hold the leases
         self._retry: asyncio.TimerHandle | None = None
         self._serving = Tasks()  # has a task while a command waits
 
     def begin(self, engine: Info) -> None:
-        if engine.server_version and not engine.is_at_least(28):
+        is_old = engine.server_version and not engine.is_at_least(28)
+        self._executables = list(EXECUTABLES) if is_old else []
+        if os.path.isfile(STANDALONE) and not os.path.islink(STANDALONE):
+            self._executables.append(STANDALONE)
+        if self._executables:
             self._lease_executables()
 
     def end(self) -> None:
@@ -72,7 +80,7 @@ class ComposeDelay:
             self._retry.cancel()
         self._retry = asyncio.get_running_loop().call_later(RETRY_DELAY, self._lease_executables)
         # Resolve symbolic links, because opening a file a second time would break our own lease.
-        for path in {Path(os.path.realpath(path)) for path in EXECUTABLES} - self._leases.keys():
+        for path in {Path(os.path.realpath(path)) for path in self._executables} - self._leases.keys():
             try:
                 self._leases[path] = file_leases.lease(path)
             except FileNotFoundError:

@@ -8,8 +8,8 @@ replaces it only while the command that needs it is waiting:
 - After ``docker network create``, any command can follow. So that network stays, with its ID, until a
   container starts on it, which ``start_delay`` holds up. It also stays if a container refers to it by that
   ID.
-- Some versions of Compose create containers that refer to such a network by its ID. On the engines that come
-  with those versions, the network therefore stays only until Compose runs, which ``compose_delay`` holds up.
+- Some versions of Compose create containers that refer to such a network by its ID. Where such a version may
+  be installed, the network therefore stays only until Compose runs, which ``compose_delay`` holds up.
 
 ``id_keeping`` decides which networks keep Docker's IPAM driver. ``copy_planner`` decides when to replace a
 network whose containers have already run. Starts are also delayed for ``pruned_copies``.

@@ -177,6 +177,16 @@ async def test_before_docker_28_a_new_network_is_replaced_before_compose_reads_i
     assert ipam_drivers(engine) == [driver]
 
 
+@pytest.mark.parametrize(("name", "driver"), [("docker-compose", "tulle"), ("link", "default")])
+async def test_a_standalone_compose_is_delayed_with_any_engine(
+    engine: FakeEngine, compose: Path, monkeypatch: pytest.MonkeyPatch, name: str, driver: str
+) -> None:
+    monkeypatch.setattr(compose_delay, "STANDALONE", compose.with_name(name))
+    await create(engine)
+    await asyncio.to_thread(compose.read_text)
+    assert ipam_drivers(engine) == [driver]
+
+
 async def test_a_network_whose_containers_had_its_id_is_replaced_after_compose_down(
     engine: FakeEngine, compose: Path
 ) -> None:
