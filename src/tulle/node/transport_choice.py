@@ -81,10 +81,9 @@ class TransportChoice:
 
     @property
     def is_cut_off(self) -> bool:
-        """Whether no transport is in use, although the link is past its start: a transport has worked, or
+        """Whether no transport works, although the link is past its start: a transport has worked, or
         ``NEW_LINK_TIMEOUT`` was reported."""
-        is_past_start = self.last is not None or self._report_at == math.inf
-        return self.chosen is None and is_past_start
+        return not self._working and self._report_at == math.inf
 
     def best(self, now: float) -> str | None:
         """The transport to use; None if none works, or if a new link still waits for its ``favourite``.

@@ -122,3 +122,13 @@ def test_a_new_link_does_not_wait_for_an_unusable_transport() -> None:
     hopeless = TransportChoice(NEAR, ("fast", "slow"), ("slow",), 0.0)
     hopeless.works("slow", 0.1)
     assert review(hopeless, 0.1) == "slow"
+
+
+def test_a_link_that_waits_for_its_best_transport_is_not_cut_off() -> None:
+    new = TransportChoice(NEAR, ("fast", "slow"), ("fast", "slow"), 0.0)
+    assert not new.is_cut_off
+    new.works("slow", 0.1)
+    assert review(new, 0.1) is None
+    assert not new.is_cut_off
+    new.fails("slow", 0.2)
+    assert new.is_cut_off
