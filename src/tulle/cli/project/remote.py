@@ -13,7 +13,7 @@ import tempfile
 from collections.abc import Callable, Generator, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import IO, Any, Concatenate, get_type_hints
+from typing import IO, Any, get_type_hints
 
 import msgspec
 
@@ -39,15 +39,11 @@ class Side:
     def __init__(self, host: MoveHost) -> None:
         self._host, self.name = host, "this host"
 
-    def call[**Arguments, Result](
-        self,
-        method: Callable[Concatenate[MoveHost, Arguments], Result],
-        /,
-        *args: Arguments.args,
-        **kwargs: Arguments.kwargs,
+    def call[*Arguments, Result](
+        self, method: Callable[[MoveHost, *Arguments], Result], /, *args: *Arguments
     ) -> Result:
         with self._named():
-            return method(self._host, *args, **kwargs)
+            return method(self._host, *args)
 
     def send(self, index: int) -> Iterator[bytes]:
         with self._named():
@@ -78,15 +74,11 @@ class RemoteSide(Side):
         self.name, self._incoming, self._outgoing = name, incoming, outgoing
         self._is_busy = False  # a call has no answer yet; after an interruption, the streams are out of step
 
-    def call[**Arguments, Result](
-        self,
-        method: Callable[Concatenate[MoveHost, Arguments], Result],
-        /,
-        *args: Arguments.args,
-        **kwargs: Arguments.kwargs,
+    def call[*Arguments, Result](
+        self, method: Callable[[MoveHost, *Arguments], Result], /, *args: *Arguments
     ) -> Result:
         with self._named():
-            self._request(method.__name__, *args)  # keyword arguments are not sent
+            self._request(method.__name__, *args)
             result: Result = msgspec.json.decode(self._response(), type=get_type_hints(method)["return"])
             return result
 
