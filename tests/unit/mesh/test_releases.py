@@ -7,6 +7,7 @@ from mesh.stage import Stage
 from tulle.mesh.links.handshake import features
 from tulle.mesh.links.problems import ProblemKind
 from tulle.mesh.mesh_events import CloseLink
+from tulle.mesh.releases import release_of
 from tulle.mesh.wire_protocol import Features
 
 
@@ -32,3 +33,11 @@ def test_an_old_peer_is_refused_by_name_on_both_sides(changes: dict[str, str], i
     reported = stage.mesh.problems(ProblemKind.TERMS, stage.now.mono)
     assert len(sent) == len(reported) == is_refused
     assert all("tulle on h2 is older than 0.16" in text for text in (*sent, *reported))
+
+
+@pytest.mark.parametrize(
+    ("version", "release"),
+    [("0.17.0", (0, 17)), ("0.16.90+user-space", (0, 17)), ("0.16.1", (0, 16)), ("", ())],
+)
+def test_a_snapshot_belongs_to_the_next_release(version: str, release: tuple[int, ...]) -> None:
+    assert release_of(version) == release
