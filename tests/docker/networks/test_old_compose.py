@@ -12,6 +12,8 @@ from plugin_containers import address, ipam_driver, start
 
 from lab import Lab, wait_until
 from lab.engines import IMAGE, Engine, EngineHost, matching_client
+from testlib.advice import followed
+from tulle.problems import Code
 
 SCRIPTS = Path(__file__).parents[3] / "scripts"
 PLUGINS = "/usr/libexec/docker"
@@ -74,8 +76,8 @@ def test_an_external_network_gets_tulles_allocator(debian_13: list[Engine]) -> N
     first.docker("rm", "--force", "guest")
     second.wait_network("blog")
     start(second, "proxy", network="blog")
-    wait_until(lambda: "docker compose down" in first.host.view("status"))
-    compose(first, "blog", "down")
-    time.sleep(REMEDY_SECONDS)
-    compose(first, "blog", "up", "-d")
+    with followed(Code.ADDRESSES_UNSTABLE, first.host.report, "the network blog") as advice:
+        advice.run(lambda command: compose(first, "blog", *command.split()[2:]), "docker compose")
+        time.sleep(REMEDY_SECONDS)
+        compose(first, "blog", "up", "-d")
     assert ipam_driver(first, "blog") == "tulle"

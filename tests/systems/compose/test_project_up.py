@@ -8,6 +8,7 @@ import pytest
 from lab import Lab, wait_until
 from lab.engines import joined_engines
 from systems.compose.placed_project import PlacedProject
+from testlib.advice import followed
 from testlib.health import assert_healthy
 from testlib.problem_codes import provoked
 from tulle.problems import Code
@@ -86,11 +87,9 @@ def test_the_same_command_starts_on_each_host_what_belongs_there(lab: Lab) -> No
     shop.sh(second, "docker-compose stop scheduler")
     assert_healthy(first.host, second.host)
     shop.sh(first, "docker-compose rm -sf db")
-    reported(
-        lambda: provoked(Code.SERVICE_DOWN, first.host.report()),
-        "db of shop runs nowhere: this host has its data, but no",
-    )
-    shop.up(first)
+    no_container = "db of shop runs nowhere: this host has its data, but no"
+    with followed(Code.SERVICE_DOWN, first.host.report, no_container) as advice:
+        advice.run(lambda command: shop.sh(first, command), "tulle project up")
     shop.wait_known("db", first)
 
     # In a partition, each side keeps its services, and starts the new one.
@@ -107,8 +106,7 @@ def test_the_same_command_starts_on_each_host_what_belongs_there(lab: Lab) -> No
     for engine in engines:
         assert shop.up(engine) == {"backup": ["h1"], "db": ["h1"], "mailer": [engine.host.short]}
     lab.heal()
-    reported(
-        lambda: provoked(Code.SERVICE_DUPLICATED, first.host.report()), "mailer of shop was started on h1, h2"
-    )
-    shop.sh(second, "docker-compose rm -sf mailer")
+    with followed(Code.SERVICE_DUPLICATED, first.host.report, "of shop was started on h1, h2") as advice:
+        # The lab has Compose as an executable, not as Docker's plugin.
+        advice.run(lambda command: shop.sh(second, command.replace(" ", "-", 1)), "docker compose")
     assert_healthy(first.host, second.host)
