@@ -72,7 +72,8 @@ class ClaimStatus:
                 continue
             if not local.has_run and not local.is_one_off:
                 obstacle = owners.refusal(me, self._observer.current(container), containers)
-                if obstacle is not None and self._runs_nowhere(project, local.service):
+                # Gossip lacks sidecars (``network_of``), so another host may well run this one.
+                if obstacle and not container.network_of and self._runs_nowhere(project, local, obstacle):
                     yield self._refused(project, local, obstacle)
             elif self._may_use_separate_copy(project, local):
                 # ``with_borrowed`` adds the anonymous volumes that it gets by Compose's ``volumes_from``.
@@ -105,10 +106,17 @@ class ClaimStatus:
                 return Obstacle(Cause.ELSEWHERE, mount, others)
         return None
 
-    def _runs_nowhere(self, project: str, service: str) -> bool:
-        """Whether other services of its project have containers in the cluster, and this one has none."""
-        services = {record.service for record in self._channel.of_project(project) if not record.is_one_off}
-        return bool(services) and service not in services
+    def _runs_nowhere(self, project: str, local: LocalContainer, obstacle: Obstacle) -> bool:
+        """Whether other services of its project have containers in the cluster, and this one has none.
+
+        On the hosts with its data, a container that is only known as created suffices: a short job exits
+        before its record changes.
+        """
+        with_data = {claim.host for claim in obstacle.claims} - {self._ledger.me}
+        all_records = self._channel.of_project(project, with_created=True)
+        records = [*self._channel.of_project(project), *(one for one in all_records if one.host in with_data)]
+        services = {record.service for record in records if not record.is_one_off}
+        return bool(services) and local.service not in services
 
     def _refused(self, project: str, local: LocalContainer, obstacle: Obstacle) -> Problem:
         facts = (

@@ -24,7 +24,7 @@ from tulle.node.hosts import Role
 from tulle.problems import Code
 from tulle.resources.containers import claim_plan
 from tulle.resources.containers.claims import with_volumes
-from tulle.resources.containers.record import Claim, ClaimKind, ContainerRecord, Storage, Volume
+from tulle.resources.containers.record import Claim, ClaimKind, ContainerRecord, State, Storage, Volume
 from tulle.resources.labels import PROJECT, REPLICATED
 
 DB = claim_on("db", "data", tenure=5)
@@ -232,6 +232,17 @@ async def test_a_service_that_was_refused_and_runs_nowhere_is_reported(site: Sit
     assert "the service web of shop runs nowhere" in provoked_alone(
         Code.SERVICE_REFUSED, site.feature.problems()
     )
+
+
+async def test_a_refused_sidecar_or_short_job_may_have_run_on_the_owner(site: Site) -> None:
+    """A sidecar has no record, and the record of a job that ran only briefly may still say CREATED."""
+    site.other.put(ContainerRecord(id="db", project="shop", service="db"))
+    site.other.put(ContainerRecord(id="migrate", project="shop", service="migrate", state=State.CREATED))
+    site.hear(DB)
+    await site.create(db := site.container("db", "data:/data"))
+    await site.create(site.container("backup", "data:/data:ro", network_of=db.id))
+    await site.create(site.container("migrate", "data:/data"))
+    assert [str(problem) for problem in site.feature.problems()] == []
 
 
 async def test_a_copy_that_has_lost_stays_cut_off_without_an_owner(site: Site) -> None:
