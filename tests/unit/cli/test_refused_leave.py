@@ -1,4 +1,4 @@
-"""A ``cluster leave`` that the daemon or the user refuses changes nothing."""
+"""A ``cluster leave`` or ``weave stop`` that the daemon or the user refuses changes nothing."""
 
 import io
 import sys
@@ -13,9 +13,10 @@ from click.testing import CliRunner
 
 from cli.conftest import Run
 from testlib.stand_ins import raising
-from tulle.api.client import Refused
+from tulle.api.client import Client, Refused
 from tulle.cli.commands import lifecycle
 from tulle.cli.program_name import TULLE, WEAVE
+from tulle.cli.service import service, systemctl
 from tulle.cli.session import Session
 from tulle.features.claims.commands import ClaimReport
 from tulle.report.schema import ContainerReport
@@ -26,12 +27,24 @@ def test_the_service_still_starts_at_boot(tmp_path: Path, monkeypatch: pytest.Mo
     refusal = Refused("no other host can take over the addresses", 409)
     monkeypatch.setattr(lifecycle, "service", Mock(manages=lambda _: True))
     monkeypatch.setattr(lifecycle, "service_settings", SimpleNamespace(has_password=lambda **_: False))
-    monkeypatch.setattr(lifecycle, "systemctl", systemctl := Mock(AT_BOOT=tmp_path))
+    monkeypatch.setattr(lifecycle, "systemctl", fake_systemctl := Mock(AT_BOOT=tmp_path))
     monkeypatch.setattr(lifecycle, "_leave", raising(refusal))
     session = Mock(Session, state_dir=str(tmp_path), socket=str(tmp_path / "socket"), service_flags={})
 
     assert CliRunner().invoke(lifecycle.leave, ["--yes"], obj=session).exception is refusal
-    assert [call.args for call in systemctl.set_enabled.mock_calls] == [(False,), (True,)]
+    assert [call.args for call in fake_systemctl.set_enabled.mock_calls] == [(False,), (True,)]
+
+
+def test_a_failed_weave_stop_keeps_the_start_at_boot(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(service, "manages", lambda _: True)
+    monkeypatch.setattr(systemctl, "AT_BOOT", tmp_path)
+    monkeypatch.setattr(systemctl, "set_enabled", set_enabled := create_autospec(systemctl.set_enabled))
+    client = create_autospec(Client, instance=True)
+    client.post.side_effect = refusal = Refused("only root may do that", 403)
+    session = Mock(Session, personality=WEAVE, client=client)
+
+    assert CliRunner().invoke(lifecycle.stop, obj=session).exception is refusal
+    set_enabled.assert_not_called()
 
 
 @pytest.mark.parametrize(
