@@ -13,6 +13,7 @@ from lab import Lab, wait_until
 from lab.engines import IMAGE, Engine, joined_engines
 from systems.compose.placed_project import PlacedProject
 from testlib import interrupted_move
+from testlib.health import assert_healthy
 from testlib.interrupted_move import AFTER_CLAIM, BEFORE_CLAIM, KILL
 
 SERVICES: dict[str, dict[str, Any]] = {
@@ -116,6 +117,42 @@ def test_a_move_copies_again_keeps_old_copies_and_recovers(lab: Lab) -> None:
     (old,) = first.docker("volume", "ls", "-q", "--filter", "name=shop_data.old").stdout.split()
     assert "deleted-later" in first.docker("run", "--rm", "-v", f"{old}:/old", IMAGE, "ls", "/old").stdout
     assert len(list(shop.directory(first).glob("files/uploads.old-*/rows"))) == 1
+
+
+@pytest.mark.timeout(900)
+def test_the_source_runs_again_after_an_interrupted_stop_or_a_failed_start(lab: Lab) -> None:
+    shop = Shop(lab)
+    first, second = shop.engines
+    db = {
+        "volumes": ["data:/data", "${PWD}/files/uploads:/uploads"],
+        "command": "sh -c 'trap \"touch /uploads/stopping\" TERM; while :; do sleep 0.2; done'",
+        "stop_signal": "SIGTERM",
+        "stop_grace_period": "5s",
+    }
+    shop.write(SERVICES | {"db": db})
+    shop.up(first)
+    started = first.inspect("shop-db-1")["State"]["StartedAt"]
+    during_stop = "(until [ -e files/uploads/stopping ]; do sleep 0.1; done; kill -TERM $PPID) &"
+    assert "interrupted. h1 still owns the data" in shop.move(first, second, "stop", during_stop).stderr
+    assert first.inspect("shop-db-1")["State"]["StartedAt"] != started  # or Docker would still be stopping it
+    shop.assert_complete(first)
+
+    override = shop.directory(second) / "compose.override.yaml"
+    override.write_text("services: {db: {devices: [/dev/missing]}}")
+    failed = shop.move(first, second).stderr
+    assert "/dev/missing" in failed
+    assert "h1 still owns the data, and runs the services again" in failed
+    shop.add_row(first)
+    shop.assert_complete(first)
+    assert_healthy(first.host, second.host)
+
+    # Once the target has used the data, it keeps the claim.
+    override.write_text("services: {backup: {devices: [/dev/missing]}}")
+    assert "run the same command again" in shop.move(first, second).stderr
+    shop.add_row(second)
+    override.unlink()
+    assert shop.move(first, second).returncode == 0
+    shop.assert_complete(second)
 
 
 @pytest.mark.timeout(900)

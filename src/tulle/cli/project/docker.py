@@ -3,6 +3,7 @@
 tulle never parses a Compose file itself, but reads the output of ``docker compose config``.
 """
 
+import os
 import shutil
 import subprocess
 from collections.abc import Sequence
@@ -25,7 +26,9 @@ def run(*words: str, check: bool = True, directory: str | None = None) -> subpro
     if shutil.which(words[0]) is None:
         raise UserError(f"the command {words[0]} is missing; install Docker with its Compose plugin")
     options: Any = {"stdin": subprocess.DEVNULL, "capture_output": True, "text": True, "errors": "replace"}
-    done = subprocess.run(words, check=False, cwd=directory, **options)
+    if directory is not None:  # Compose files use the shell's variable, as in ${PWD}/data
+        options |= {"cwd": directory, "env": os.environ | {"PWD": directory}}
+    done = subprocess.run(words, check=False, **options)
     if check and done.returncode:
         reason = done.stderr.strip().rpartition("\n")[2]
         raise UserError(reason or f"{words[0]} has exited with status {done.returncode}")
@@ -140,11 +143,19 @@ class _Deploy(msgspec.Struct, frozen=True):
     replicas: int = 1
 
 
+class _Reference(msgspec.Struct, frozen=True):
+    """A service's use of a secret or config."""
+
+    source: str
+
+
 class ComposeService(msgspec.Struct, frozen=True):
     image: str = ""
     labels: dict[str, str] = {}
     volumes: list[_Mount] = []
     volumes_from: list[str] = []
+    secrets: list[_Reference] = []
+    configs: list[_Reference] = []
     depends_on: dict[str, _Dependency] = {}
     networks: dict[str, object] = {}
     network_mode: str = ""
@@ -169,13 +180,21 @@ class _Network(msgspec.Struct, frozen=True):
     external: bool = False
 
 
+class _File(msgspec.Struct, frozen=True):
+    """A secret or config. ``file`` is empty if it comes from a variable, or from the Compose file itself."""
+
+    file: str = ""
+
+
 class Project(msgspec.Struct, frozen=True):
-    """The output of ``docker compose config``, without what tulle does not need, such as secrets."""
+    """The output of ``docker compose config``, without what tulle does not need, such as passwords."""
 
     name: str
     services: dict[str, ComposeService] = {}
     volumes: dict[str, _Volume] = {}
     networks: dict[str, _Network] = {}
+    secrets: dict[str, _File] = {}
+    configs: dict[str, _File] = {}
 
     @classmethod
     def parse(cls, config: str) -> Project:
@@ -210,6 +229,13 @@ class Project(msgspec.Struct, frozen=True):
     def external_networks(self, service: str) -> list[str]:
         used = (self.networks.get(key, _Network()) for key in self.services[service].networks)
         return [network.name for network in used if network.external]
+
+    def file_mounts(self, service: str) -> list[MountSpec]:
+        """The files of a service's secrets and configs, which Compose mounts read-only. Without targets."""
+        defined = self.services[service]
+        used = [self.secrets.get(each.source, _File()) for each in defined.secrets]
+        used += [self.configs.get(each.source, _File()) for each in defined.configs]
+        return [MountSpec(target="", source=each.file, read_only=True) for each in used if each.file]
 
     def _mount(self, mount: _Mount, existing: dict[str, DockerVolume]) -> MountSpec:
         if mount.type == "bind" or not mount.source:  # a volume without a source is anonymous

@@ -85,14 +85,14 @@ def move(
                 note(f"Compose on {target}: {warnings}")
             if not steps.has_moved:
                 _confirm(steps, yes)
-            try:
-                with interruptible():
+            with interruptible():  # around the recovery too: a closed terminal can send SIGHUP twice
+                try:
                     steps.run()
-            except Undecided:  # only the user can say which host has the right data, so start nothing
-                raise
-            except (UserError, KeyboardInterrupt) as error:
-                state = _recover(steps, local, to_source=connection if pull else None)
-                raise UserError(f"{str(error) or 'interrupted'}. {state}") from None
+                except Undecided:  # only the user can say which host has the right data, so start nothing
+                    raise
+                except (UserError, KeyboardInterrupt) as error:
+                    state = _recover(steps, local, to_source=connection if pull else None)
+                    raise UserError(f"{str(error) or 'interrupted'}. {state}") from None
             inform(f"moved {', '.join(steps.services)} of {project} to {target}")
             for command in steps.source.call(MoveHost.deletions):
                 inform(f"{source} keeps an outdated copy, which `{command}` there deletes")

@@ -246,7 +246,7 @@ def survey_target(source: Source, directory: str) -> Target:
                 structs.replace(
                     mount, source="" if mount.volume else _relative(mount.source, location.directory)
                 )
-                for mount in spec.mounts
+                for mount in (*spec.mounts, *defined.file_mounts(spec.name))
             ],
             is_active=spec.name in enabled,
             label=spec.labels.get(HOSTS),

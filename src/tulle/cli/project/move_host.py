@@ -144,8 +144,13 @@ class MoveHost:
         move_checks.check_anonymous_volumes(self.group().members)
 
     def start_again(self, containers: list[str]) -> None:
+        """Undo ``stop``. Docker continues an interrupted stop, and ignores a start meanwhile, so this first
+        finishes the stop."""
         found = docker.inspect("container", containers, docker.Container)
-        for container in sorted(found, key=lambda each: each.state.started_at):
+        found.sort(key=lambda each: each.state.started_at)
+        for container in reversed(found):
+            docker.run("docker", "stop", container.id)
+        for container in found:
             docker.run("docker", "start", container.id)
 
     def start(self, inactive: list[str]) -> None:

@@ -5,7 +5,8 @@
 3. Store both hosts' stamps in a *journal* on the source. Move the claim if the source's stamp is unchanged.
 4. Once the source knows of the claim, and so refuses starts, compare its stamp again. If a container has used
    the data meanwhile, give the claim back and begin again. Otherwise mark the journal as *settled*.
-5. Start the services on the target, and remove the source's containers and the journal.
+5. Start the services on the target, and remove the source's containers and the journal. If the target cannot
+   start any of them, give the claim back, so that the source can run them again.
 
 The claim alone says which copy is the real one. While the source has it, a repeated command begins at step 1.
 When the target has it, the command continues at step 4. Without a journal, the target's claim is not from a
@@ -15,6 +16,7 @@ move, and the command refuses.
 import time
 from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 
 from tulle.cli.project import move_checks
 from tulle.cli.project.move_checks import megabytes
@@ -191,7 +193,13 @@ class Move:
             self._show(f"{name} is in a profile and was not running; `tulle project up {name}` starts it")
         if active := [name for name in self.services if name not in self.inactive]:
             self._show(f"starting {', '.join(active)} on {self.target.name}")
-        self.target.call(MoveHost.start, self.inactive)
+        try:
+            self.target.call(MoveHost.start, self.inactive)
+        except UserError:
+            with suppress(UserError):  # the start's error is reported, and a repeated command continues
+                if self.stopped and self._is_unused_since_copy():
+                    self._give_back()
+            raise
         self.source.call(MoveHost.stop)  # in case a container runs again, which `docker rm` would refuse
         self.source.call(MoveHost.remove_containers)
         self.source.call(MoveHost.write_journal, None)  # deletes it
@@ -268,12 +276,24 @@ class Move:
                     f" {target.name}'s, run `tulle project up` there; to keep {source.name}'s, run"
                     f" `{self._claim_command}` there"
                 )
-            self._claim(owner=source, other=target)
-            self.has_moved = False
-            source.call(MoveHost.write_journal, None)  # deletes it
+            self._give_back()
             return False
         source.call(MoveHost.write_journal, Journal(journal.source, journal.target, is_settled=True))
         return True
+
+    def _is_unused_since_copy(self) -> bool:
+        """Whether the target runs none of the services, and both hosts still have the same data."""
+        journal = self.source.call(MoveHost.journal)
+        if journal is None or self.target.call(MoveHost.running):
+            return False
+        stamps = self.source.call(MoveHost.stamp), self.target.call(MoveHost.stamp)
+        return stamps == (journal.source, journal.target)
+
+    def _give_back(self) -> None:
+        """Return the claim to the source. The target must not have used its copy."""
+        self._claim(owner=self.source, other=self.target)
+        self.has_moved = False
+        self.source.call(MoveHost.write_journal, None)  # deletes it
 
     def _claim(self, owner: Side, other: Side) -> None:
         """Give the data to one host, and wait until the other host knows that."""

@@ -35,6 +35,7 @@ class Shop:
         self.written: list[str] = []
         """The container's own files, and directories with a final slash."""
         self.networks: dict[str, object] = {}
+        self.files: dict[str, dict[str, object]] = {"secrets": {}, "configs": {}}
         self.on_stop: Callable[[], object] = lambda: None
         for host in ("h1", "h2"):
             (root / host).mkdir()
@@ -81,9 +82,8 @@ class Shop:
             case "compose", "-p" if self.has_profile and words[-1] != "db":
                 output = '{"name": "shop"}'
             case "compose", "-p":
-                output = json.dumps(
-                    {"name": "shop", "services": {"db": self._service()}, "networks": self.networks}
-                )
+                project = {"name": "shop", "services": {"db": self._service()}, "networks": self.networks}
+                output = json.dumps(project | self.files)
             case "diff", _:
                 paths = {each for path in map(Path, self.written) for each in (path, *path.parents[:-1])}
                 output = "".join(f"A {path}\n" for path in paths)
@@ -123,7 +123,8 @@ class Shop:
             for each in self.mounts
             if not each.volume
         ]
-        return {"image": self.image, "volumes": volumes, "networks": dict.fromkeys(self.networks)}
+        files = {kind: [{"source": name} for name in names] for kind, names in self.files.items()}
+        return {"image": self.image, "volumes": volumes, "networks": dict.fromkeys(self.networks), **files}
 
 
 @pytest.fixture
@@ -166,6 +167,25 @@ def test_an_external_network_must_exist_on_the_target(shop: Shop) -> None:
     shop.networks = {"proxy": {"name": "traefik", "external": True}}
     with pytest.raises(UserError, match="db needs the external network traefik"):
         shop.check()
+
+
+@pytest.mark.parametrize("kind", ["secrets", "configs"])
+def test_the_file_of_a_secret_or_config_must_exist_on_the_target(shop: Shop, kind: str) -> None:
+    file = shop.root / "h2/password.txt"
+    shop.files[kind] = {"password": {"file": str(file)}, "token": {"environment": "TOKEN"}}
+    with pytest.raises(UserError, match=r"^password.txt is missing on h2"):
+        shop.check()
+    file.touch()
+    shop.check()
+
+
+def test_the_source_starts_again_only_after_an_interrupted_stop_has_finished(shop: Shop) -> None:
+    shop.side("h1", []).call(MoveHost.start_again, ["id"])
+    assert [words[1] for words in shop.commands if words[1] in ("stop", "start")] == ["stop", "start"]
+
+
+def test_the_variable_pwd_is_the_directory_in_which_compose_runs(tmp_path: Path) -> None:
+    assert docker.run("printenv", "PWD", directory=str(tmp_path)).stdout == f"{tmp_path}\n"
 
 
 @pytest.mark.parametrize(("runs", "option"), [(True, "-d"), (False, "--no-start")])
