@@ -274,15 +274,17 @@ class Observer:
             if each.is_second_copy and each.host != self._ledger.me
         }
 
-    def planned(self, seen: Observations) -> bool:
+    def planned(self, seen: Observations, is_waiting: bool) -> bool:
         """Forget the events that a plan has seen in ``seen``, and remember the content of its directories.
+
+        ``is_waiting``: the plan has postponed claims, as in ``Plan``.
 
         Returns whether another plan is needed, because a container's present state differs from ``seen``.
         """
         project, is_different = seen.project, False
         unplanned, present = self._unplanned.pop(project, {}), self.projects.get(project, {})
         for container in seen.containers:
-            if container.is_tolerated and container.mounts:
+            if container.is_tolerated and not self._may_still_get_claim(project, container, is_waiting):
                 self._tolerated.discard(container.id)
                 if container.id in present:
                     present[container.id] = structs.replace(present[container.id], is_tolerated=False)
@@ -308,6 +310,21 @@ class Observer:
             found = seen.directories
             self._has_files[project] = {path: path in found and found[path].has_files for path in sources}
         return is_different
+
+    def _may_still_get_claim(self, project: str, container: LocalContainer, is_waiting: bool) -> bool:
+        """Whether a later plan may find that a tolerated container needs a claim to go on.
+
+        That needs its mounts. And a claim of 0.16 lacks the paths of its directories, so only the upgrade of
+        the claim's host shows whether the container mounts one of them.
+        """
+        if not container.mounts:
+            return True
+        owners, me = self._ledger.of(project), self._ledger.me
+        lacks_paths = any(claim.volumes is None and claim.host != me for claim in owners.standing)
+        mounts_directory = any(mount.volume.path for mount in container.mounts)
+        return (is_waiting or (lacks_paths and mounts_directory)) and not owners.is_owner(
+            me, container.service
+        )
 
 
 def _had_no_data(container: ContainerInfo) -> bool:

@@ -319,6 +319,22 @@ async def test_what_ran_under_the_previous_release_goes_on(tmp_path: Path) -> No
         assert await site.create(site.container("export", "data:/data:ro"))
 
 
+async def test_the_reader_of_a_directory_goes_on_if_its_writer_is_upgraded_later(tmp_path: Path) -> None:
+    """A claim of 0.16 does not say where in the project its directory is."""
+    site = Site(tmp_path)
+    old = Claim(kind=ClaimKind.DATA, project="shop", subject="app", mounts=("app:/uploads",))
+    site.hear(old)
+    reader = site.container("nginx", "./uploads:/srv:ro", has_run=True, state=RunState.RUNNING)
+    site.rig.connect(reader.id)
+    site.rig.inventory.put(structs.replace(reader, other_mounts=None))
+    async with site.running():
+        await site.create(reader)
+        site.hear(with_volumes(old, [Volume(storage=Storage.DIRECTORY, key="app:/uploads", path="uploads")]))
+        await site.idle()
+        assert not site.rig.record(reader.id).is_second_copy
+        assert "before the upgrade" in provoked_alone(Code.STALE_VOLUME, site.feature.problems())
+
+
 async def test_a_host_that_joins_keeps_the_claims_of_a_project_that_is_down(tmp_path: Path) -> None:
     async with Site(tmp_path).running() as before:
         await before.run(before.container("db", "./data:/data"))
