@@ -3,6 +3,7 @@
 from collections.abc import Iterator
 
 from tulle.config.flag_values import boolean
+from tulle.datapath.vxlan import VxlanTransport
 from tulle.deploy.checks.results import Finding
 from tulle.deploy.checks.running_host import RunningHost
 from tulle.host.firewall.foreign.allowlists import Allowlists
@@ -70,14 +71,20 @@ def _unlisted_senders(host: RunningHost, lists: Allowlists) -> Iterator[Finding]
     for other in host.report.hosts:
         if other.name == router.name or other.role == "expelled" or other.state == "left":
             continue
-        links = (parse_address(link.address) for link in router.connections if link.peer == other.name)
-        link_ips = (ip for ip, _port in filter(None, links))
+        links = [link for link in router.connections if link.peer == other.name]
+        link_ips = (ip for ip, _port in filter(None, (parse_address(link.address) for link in links)))
+        uses_vxlan = any(link.attrs.name == VxlanTransport.name for link in links)
         addresses = sorted({other.address, *link_ips} - {""})
         name = other.nick_name or other.name
         for address in addresses:
-            if command := lists.admission(address.partition("%")[0]):  # without an IPv6 zone
-                loss = f"the host {name} could not connect from {address}, because {refusal}"
-                yield Finding(loss, f"run `{command}`")
+            source = address.partition("%")[0]  # without an IPv6 zone
+            if command := lists.admission(source, uses_vxlan):
+                effect = (
+                    "could not connect" if lists.admission(source) else "could use only the slower sleeve"
+                )
+                yield Finding(
+                    f"the host {name} {effect} from {address}, because {refusal}", f"run `{command}`"
+                )
         if not addresses:
             loss = f"the host {name}, whose address is unknown, may be refused, because {refusal}"
             yield Finding(loss, f"run `{lists.admission('ADDRESS')}`; {_TRY_FIRST}")

@@ -136,10 +136,11 @@ class Allowlists:
         self._egress_denies = ipv4_denies + [deny for deny in ipv6_denies if str(deny) not in ipv4_chains]
         """The default denies that follow an egress allowlist; one for each list."""
 
-    def admission(self, source: str) -> str:
+    def admission(self, source: str, with_vxlan: bool = False) -> str:
         """The shell command that adds a source to the mesh port's allowlist; "" if none is needed.
 
         ``source`` may be a placeholder instead of an address. It is then treated as an unlisted IPv4 address.
+        ``with_vxlan``: the source also needs the port of unencrypted tunnels.
         """
         try:
             address = ip_address(source)
@@ -147,8 +148,10 @@ class Allowlists:
         except ValueError:
             address, link = ip_address(UNLISTED[4]), self._uplink
         client: Packet = {Field.SOURCE: single(int(address)), Field.INCOMING: link}
-        port, commands = self._config.port, list[str]()
-        for protocol in default_deny.PROTOCOLS if self.mesh_port else ():
+        ports, commands = [(protocol, self._config.port) for protocol in default_deny.PROTOCOLS], list[str]()
+        if with_vxlan:
+            ports.append(("udp", self._config.port + 1))
+        for protocol, port in ports if self.mesh_port else ():
             packet = {**new_connection(protocol, port, address.version), **client}
             denies = (deny for deny in self._denies("input", packet) if deny.table.drops(deny.base, packet))
             commands += (deny.admission(source, port, protocol) for deny in denies)
