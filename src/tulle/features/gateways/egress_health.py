@@ -26,6 +26,7 @@ from tulle.host.state.store import Record
 from tulle.mesh.peername import PeerName
 from tulle.node.records import saved_values
 from tulle.resources.channel import Gateway
+from tulle.resources.egress import RouteFailure
 from tulle.resources.gateway_reports import GatewayReports
 
 PING_TIMEOUT = 1.0
@@ -102,7 +103,10 @@ class EgressHealth:
         """Add a result, and publish it if it is stable and new. Without a report, a gateway is healthy."""
         results = self._results[gateway]
         subject = gateway.subject(self._me)  # the key of this host's report about this gateway
-        results.append(problem)
+        # A route that is missing from the start, as after a reboot, is no brief failure. While the report
+        # waited for more results, the packets would take the default route.
+        is_conclusive = not results and problem in RouteFailure
+        results.extend([problem] * (RESULT_THRESHOLD if is_conclusive else 1))
         reported = self._reports.about(subject)
         if results.count(problem) == RESULT_THRESHOLD and problem != (reported.problem if reported else ""):
             self._reports.publish(subject, self._me, problem)
