@@ -210,12 +210,11 @@ class OriginalServers:
 
         def open_batch() -> _OpenSockets:
             sockets = existing or _OpenSockets(NetlinkSocket(NETFILTER))
-            had_spare = bool(sockets.spare)
             try:
                 for _ in range(sockets.next_batch):
                     sockets.spare.append(unredirected_socket(self._resolver.version, kind))
             except OSError:
-                if not had_spare:  # otherwise the waiting query can use a spare socket
+                if not sockets.spare:  # otherwise the waiting query can use a part of the batch
                     raise
             return sockets
 
