@@ -62,6 +62,7 @@ OPEN = {
     "banned_set": SET + nft("tcp dport 8080 ip saddr @office reject"),
     "fail2ban": iptables("-N f2b", f"-A f2b -s {OFFICE} -j REJECT", "-A f2b -j RETURN", f"{PORT} -j f2b"),
     **both("limit", f"{PORT} -m limit --limit 25/minute --limit-burst 100 -j ACCEPT", f"{PORT} -j DROP"),
+    **both("banned_range", f"{PORT} -m iprange --src-range 198.51.100.1-198.51.100.9 -j DROP"),
     "excess": nft("policy drop; tcp dport 8080 limit rate over 10/second drop"),
     "ufw_noise": iptables(
         "-N ufw-skip-to-policy-input",
@@ -131,6 +132,13 @@ def test_other_rules_leave_it_open(boxes: Boxes, publish: Publish, name: str) ->
 )
 def test_a_list_that_cannot_be_copied_fails_closed(boxes: Boxes, publish: Publish, rules: str) -> None:
     assert publish(SET + nft(rules))[0].is_incomplete
+    assert served(boxes) == []
+
+
+@pytest.mark.parametrize("program", ["iptables", "iptables-legacy"])
+def test_a_negated_range_of_sources_fails_closed(boxes: Boxes, publish: Publish, program: str) -> None:
+    rule = f"{PORT} -m iprange ! --src-range {OFFICE}-{OFFICE} -j DROP"
+    assert publish(iptables(rule, program=program))[0].is_incomplete
     assert served(boxes) == []
 
 

@@ -124,7 +124,8 @@ class Condition(NamedTuple):
 
 UNKNOWN, UNSELECTIVE = Condition(Field.OTHER), Condition(Field.UNSELECTIVE)
 RATE_LIMIT = Condition(Field.RATE)
-NOT_IN_IPSET = Condition(Field.OTHER, negated=True)  # `! --match-set`; tulle does not read ipsets
+NOT_IN_IPSET = Condition(Field.OTHER, negated=True)
+"""`! --match-set` or `! --src-range`: the client is not in a list that tulle does not read."""
 REVERSE_PATHS = Field.REVERSE_PATH, Field.REVERSE_PATH_BY_MARK
 
 

@@ -32,7 +32,7 @@ _JUMPS = {"-j": Verdict.JUMP, "-g": Verdict.GOTO}
 _NAMED = {"-i": Field.INCOMING, "-o": Field.OUTGOING, "-p": Field.PROTOCOL}  # these take a name
 _ADDRESSES = {"-s": Field.SOURCE, "-d": Field.DESTINATION}
 _OPTIONS = {field: option for option, field in (_NAMED | _ADDRESSES).items()}
-_KNOWN_MATCHES = "tcp", "udp", "multiport", "mark", "comment", "conntrack", "state", "set"
+_KNOWN_MATCHES = "tcp", "udp", "multiport", "mark", "comment", "conntrack", "state", "set", "iprange"
 _RPFILTER_OPTIONS = "--invert", "--validmark", "--accept-local"
 _WHOLE_MARK = "0xffffffff"
 _SET_MARK = f"MARK --set-xmark {AWAITS_ROUTING:#x}/{MASK:#x}"
@@ -111,7 +111,7 @@ def _condition(option: str, arguments: Sequence[str], negated: bool) -> Conditio
     if option == "--mark":
         value, _, mask = argument.partition("/")
         return Condition(Field.MARK, (Mark(int(value, 0), int(mask or _WHOLE_MARK, 0)),), negated)
-    if option == "--match-set" and negated:
+    if option in ("--match-set", "--src-range") and negated:
         return NOT_IN_IPSET  # it cannot be evaluated either, but ``port_rules`` recognizes it
     return UNKNOWN
 

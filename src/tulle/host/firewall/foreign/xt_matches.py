@@ -32,6 +32,7 @@ RATE_MATCHES = "limit", "hashlimit", "connlimit"
 _RECENT = struct.Struct("=IIB")  # seconds, hit count, action
 _RECENT_SET = 2  # the action `--set`
 _IPSET_FLAGS, _IPSET_INVERT = 3, 1  # the offset of the flags in ``xt_set_info``, and one of them
+_IPRANGE_FLAGS, _ONLY_NEGATED_SOURCE = 64, 0x11  # in ``xt_iprange_mtinfo``: an offset, and its value
 _RPFILTER_LOOSE, _RPFILTER_MARK, _RPFILTER_INVERT = 1, 2, 8  # flags in the first byte
 
 
@@ -64,6 +65,8 @@ def conditions(name: str, revision: int, info: bytes) -> Iterator[Condition]:
         yield RATE_LIMIT
     elif name == "set" and revision > 0 and info[_IPSET_FLAGS] & _IPSET_INVERT:
         yield NOT_IN_IPSET  # `! --match-set`; revision 0 has another layout
+    elif (name, revision) == ("iprange", 1) and info[_IPRANGE_FLAGS] == _ONLY_NEGATED_SOURCE:
+        yield NOT_IN_IPSET
     else:
         yield UNKNOWN
 
