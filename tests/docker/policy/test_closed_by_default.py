@@ -1,6 +1,7 @@
 """A container with the label ``tulle.allow`` accepts only what that allows, in all circumstances."""
 
 import json
+import sys
 from collections.abc import Generator
 from contextlib import closing
 
@@ -176,6 +177,50 @@ def test_a_flushed_filter_returns_before_there_is_another_network(shared: tuple[
         wait_until(lambda: "a later network" in inside.run("nft", "list", "ruleset").stdout, 60)
         inside.run("nft", "flush", "ruleset")
     engine.docker("rm", "--force", "flusher")
+
+
+def test_a_veth_that_the_container_creates_is_open_immediately(shared: tuple[Engine, Host, Host]) -> None:
+    """As in a nested Kubernetes or Docker. The daemon is stopped, so that it cannot rewrite the filter."""
+    engine, pod, _ = shared
+    serve(engine, "nested", "-l", f"{LABEL}=nobody", "--cap-add", "NET_ADMIN")
+    inside = ProcessNamespace("nested", engine.inspect("nested")["State"]["Pid"])
+    wait_until(lambda: "a later network" in inside.run("nft", "list", "ruleset").stdout)
+    engine.host.stop()
+    inside.run(
+        "sh",
+        "-ec",
+        f"""
+        ip link add veth0 up type veth peer name wire0 netns {pod.name}
+        ip link add veth1 up type veth peer name wire1 netns {pod.name}
+        ip link add cali2 up type veth peer name wire2 netns {pod.name}
+        ip link add inner up type bridge
+        ip link set veth0 master inner
+        ip address add 192.168.90.1/24 dev inner
+        ip address add 192.168.91.1/24 dev veth1
+        ip address add 192.168.92.1/24 dev cali2
+        """,
+    )
+    for number in range(3):
+        pod.ip(f"link set wire{number} up", f"address add 192.168.9{number}.2/24 dev wire{number}")
+    reached = [is_allowed(pod, f"192.168.9{number}.1", 5432) for number in range(3)]
+    engine.host.relaunch()
+    engine.docker("rm", "--force", "nested")
+    assert reached == [True] * 3
+
+
+def test_the_next_daemon_releases_a_held_container(shared: tuple[Engine, Host, Host]) -> None:
+    """A container without rules or ports is held while it starts, if another container has rules. The daemon
+    may stop before it has released it."""
+    engine = shared[0]
+    for name in ("held", "caller"):
+        serve(engine, name)
+    wait_until(lambda: reaches(engine, "caller", "held"))
+    engine.host.stop()
+    inside = ProcessNamespace("held", engine.inspect("held")["State"]["Pid"])
+    inside.run(sys.executable, "-c", "from tulle.host.containers import port_filter; port_filter.hold(None)")
+    engine.host.relaunch()
+    wait_until(lambda: reaches(engine, "caller", "held"), what="it accepts connections")
+    engine.docker("rm", "--force", "held", "caller")
 
 
 def test_ports_stay_open_on_a_default_deny_network(shared: tuple[Engine, Host, Host]) -> None:

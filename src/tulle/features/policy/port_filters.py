@@ -30,7 +30,7 @@ from tulle.host.concurrency.rechecks import Rechecks
 from tulle.host.containers import netns_lookup, port_filter
 from tulle.names.projects import Project
 from tulle.networks.container_reference import AttachmentId
-from tulle.networks.endpoints import Change, Container, Endpoint
+from tulle.networks.endpoints import DOCKER_NETWORK, Change, Container, Endpoint
 from tulle.networks.port_ranges import PortRanges, port_ranges
 from tulle.resources.policy import OtherAccess, Rule, Rules, restricted_ports
 
@@ -135,8 +135,11 @@ class PortFilters:
     def refresh(self, endpoint: Endpoint) -> None:
         """Check a container's table soon, because its rules, its ports or its networks may have changed."""
         container = self._inventory.of(endpoint)
-        is_held = self._joined.get(endpoint.veth) is not None
-        needs_check = is_held or (
+        if endpoint.veth in self._joined:
+            may_be_held = self._joined[endpoint.veth] is not None
+        else:  # a previous daemon may have stopped before it could release the container
+            may_be_held = endpoint.engine == DOCKER_NETWORK
+        needs_check = may_be_held or (
             container is not None
             and (container.has_port_bindings or container.public_ports or self._has_rules(endpoint))
         )

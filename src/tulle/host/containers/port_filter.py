@@ -53,6 +53,8 @@ _RESET: Expression = {"reject": {"type": "tcp reset"}}
 _ECHO_REQUESTS = {"icmp": 8, "ipv6-icmp": 128}  # the ICMP type of a ping, by protocol
 _ICMP_TYPE = transport(0, 8)  # the first 8 bits of the ICMP header
 _ENGINE_INTERFACES = "eth*"
+_OWN_VETHS = "veth*", "cali*", "lxc*"
+"""How Docker, the CNI plugins, Calico and Cilium name their host-side veths, if they run in the container."""
 _SUBINTERFACE_KINDS = "macvlan", "ipvlan"
 _IS_IPV4 = match(meta("nfproto"), "ipv4")
 
@@ -101,10 +103,12 @@ def _new_chain(host: Rtnl, inside: Rtnl, tulle_bridge: str) -> tuple[list[nft.Ru
     rules += unchecked  # after the checks, because redirected packets arrive on tulle's interface too
     # Close the interfaces that `docker network connect` adds later, even while the daemon is down. They can
     # have any name, so match their kind too. The container's own tunnels and bridges have other kinds.
-    # A veth that the container creates itself is closed too, until the next check accepts it.
-    later = [match(meta("iifkind"), kind) for kind in ("veth", *_SUBINTERFACE_KINDS)]
-    later.append(match(meta("iifname"), _ENGINE_INTERFACES))
-    rules += ((_NEW.name, "a later network", [arrives, DROP]) for arrives in later)
+    # Only its name distinguishes a new veth of the container's own. With an unusual name, it is closed until
+    # the next check accepts it.
+    is_not_own = [match(meta("iifname"), pattern, "!=") for pattern in _OWN_VETHS]
+    later = [[match(meta("iifkind"), "veth"), *is_not_own], [match(meta("iifname"), _ENGINE_INTERFACES)]]
+    later += ([match(meta("iifkind"), kind)] for kind in _SUBINTERFACE_KINDS)
+    rules += ((_NEW.name, "a later network", [*arrives, DROP]) for arrives in later)
     return rules, from_bridge_subnets
 
 
