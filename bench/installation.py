@@ -16,8 +16,6 @@ from lab.debian import Debian
 from systems.install.packages import build_packages
 from systems.install.two_hosts import SSH, can_log_in
 
-_SOCKET = "run/tulle/tulle.sock"
-
 
 def run() -> list[dict[str, float]]:
     """The figures of each size, in seconds."""
@@ -31,14 +29,14 @@ def _measure_cluster(size: int, packages: tuple[Path, Path]) -> list[dict[str, f
     with Lab(mode=Mode.README) as lab:
         first, second = machines = [Debian(lab, "bookworm", packages=SSH) for _ in range(2)]
         for machine in machines:
-            machine.host.socket_path = machine.root / _SOCKET
+            machine.host.socket_path = machine.root / population.PACKAGE_SOCKET
         can_log_in(first, second)
         installed, other = map(first.put, packages)
         first.sh(f"dpkg --install {installed}")
         init = {"init": _seconds(first, "tulle init")}
         others = population.add_hosts(lab, first.host, size - 2)
         for before, count in zip((0, *CONTAINERS), CONTAINERS, strict=False):
-            _attach(first, range(before, count))
+            population.attach_namespaces(first, range(before, count))
             population.add_containers(others, range(before, count))
             population.settle(first.host, size - 1, count)
             figures = _time_commands(first, second, other, size, count)
@@ -52,7 +50,7 @@ def _time_commands(first: Debian, second: Debian, package: str, hosts: int, coun
     """The second machine has no tulle before and afterwards."""
     login = f"root@{second.address}"
     seconds = {"host add": _seconds(first, f"tulle host add {login}")}
-    _attach(second, range(count))
+    population.attach_namespaces(second, range(count))
     population.settle(first.host, hosts, count)
     seconds["host upgrade"] = _seconds(first, f"tulle host upgrade {package} {login}")
     population.wait_complete(second.host, hosts, count)
@@ -61,11 +59,6 @@ def _time_commands(first: Debian, second: Debian, package: str, hosts: int, coun
     seconds["join"] = _seconds(second, first.sh("tulle host invite").stdout)
     second.sh("tulle cluster leave --force; dpkg --purge tulle")
     return seconds
-
-
-def _attach(machine: Debian, numbers: range) -> None:
-    machine.sh("\n".join(f"ip netns add c{number}" for number in numbers))
-    population.attach(machine.host, {number: f"netns:c{number}" for number in numbers})
 
 
 def _seconds(machine: Debian, command: str) -> float:

@@ -132,8 +132,16 @@ Their HTTP routes take these times, on the daemon's socket:
 These commands run on Debian 12 with systemd, the package and SSH. Each time is from one run of the command.
 
 {installation}
-`tulle project move` also verifies its copy, and waits until that is on the disk. Both hosts share the CPUs,
-and have their disks in memory. The times include the service's start.
+The first `make install` on Debian 13 includes its downloads. After a change of the source, it builds the
+package again, checks the cluster and restarts the daemon. The rival is `apt-get install` of a built package.
+
+{make_install}
+The rivals of `tulle project up`, `ls` and `move` are `docker compose up -d`, `docker compose ps`, and `tar`
+over SSH, on the same tulle network. `move` also verifies its copy, and waits until that is on the disk. Both
+hosts share the CPUs, and have their disks in memory. A downtime includes the service's start.
+
+{project_commands}
+With files of 20 MB:
 
 {project_move}
 ## Partitions
@@ -192,6 +200,8 @@ _TABLES = {
     "commands": rows.commands,
     "routes": rows.routes,
     "installation": rows.installation,
+    "make_install": rows.make_install,
+    "project_commands": rows.project_commands,
     "project_move": rows.project_move,
     "partitions": rows.partitions,
     "failover": rows.failover,

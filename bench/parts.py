@@ -28,6 +28,8 @@ PARTS = {
     "docker_run": 3,
     "commands": 15,
     "installation": 20,
+    "make_install": 25,
+    "project_commands": 30,
     "project_move": 20,
     "host_traffic": 5,
     "etcd_partitions": 8,

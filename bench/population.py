@@ -12,10 +12,13 @@ from typing import Any
 from bench.effort import SMOKE, effort
 from bench.idle import is_idle
 from lab import Host, Lab, wait_until
+from lab.debian import Debian
 
 HOSTS = effort((2, 20), (3,))
 CONTAINERS = effort((3, 30), (2, 5))
 """On each host: as many as a small Compose project has, and ten times as many."""
+PACKAGE_SOCKET = "run/tulle/tulle.sock"
+"""The socket of an installed daemon, below its machine's root."""
 _CALM_CORES = 0.75
 """The CPU load below which the daemons have finished the gossip and the rules that follow a change."""
 _CALM_SECONDS, _CALM_ATTEMPTS = 1, 10
@@ -64,6 +67,11 @@ def attach(host: Host, references: Mapping[int, str]) -> None:
 
     with ThreadPoolExecutor(_CONCURRENT_ATTACHES) as pool:
         list(pool.map(attach_one, references))
+
+
+def attach_namespaces(machine: Debian, numbers: range) -> None:
+    machine.sh("\n".join(f"ip netns add c{number}" for number in numbers))
+    attach(machine.host, {number: f"netns:c{number}" for number in numbers})
 
 
 def add_containers(hosts: Sequence[Host], numbers: range) -> None:

@@ -48,6 +48,12 @@ _INSTALLATION = {
     "join": "`join`",
     "host upgrade": "`host upgrade`, of two hosts",
 }
+_PROJECT_COMMANDS = {
+    "start": "`up`, starting all",
+    "unchanged": "`up`, without a change",
+    "listing": "`ls`",
+    "move": "Downtime in `move`",
+}
 _CLUSTER = {
     "bytes": ("Idle traffic", "{:,} bytes/s"),
     "cpu_percent": ("Idle CPU", "{:.2f} %"),
@@ -192,6 +198,20 @@ def installation(figures: Figures) -> Iterator[Row]:
             yield Row(
                 case, {title: f"{size[key]:.1f} s" if key in size else "-" for title, size in sizes.items()}
             )
+
+
+def make_install(figures: Figures) -> Iterator[Row]:
+    if result := figures.get("make_install"):
+        yield Row("The first time", {"Duration": f"{result['first_s']:.0f} s"})
+        for size in result["sizes"]:
+            case = f"Again, among {size['hosts']} hosts × {size['containers']}"
+            yield Row(case, {"Duration": _duration(size["again"], 1, " s")})
+
+
+def project_commands(figures: Figures) -> Iterator[Row]:
+    for size in figures.get("project_commands", ()):
+        case = f"{size['services']} services; {size['megabytes']:,} MB in {size['files']:,} files"
+        yield Row(case, {title: _duration(size[key], 1, " s") for key, title in _PROJECT_COMMANDS.items()})
 
 
 def project_move(figures: Figures) -> Iterator[Row]:

@@ -172,6 +172,16 @@ def test_init_is_timed_only_without_containers() -> None:
     assert "| `join` | 3.0 s | 4.0 s |" in text
 
 
+def test_make_install_and_the_project_commands_have_a_row_for_each_size() -> None:
+    times = {"ratio": 1.5, "tulle": 3, "rival": 2}
+    install = {"first_s": 61.2, "sizes": [{"hosts": 20, "containers": 30, "again": times}]}
+    commands = dict.fromkeys(("start", "unchanged", "listing", "move"), times)
+    size = {"services": 40, "files": 20_000, "megabytes": 2000} | commands
+    text = page({"make_install": entry(install), "project_commands": entry([size])})
+    assert "| The first time | 61 s |\n| Again, among 20 hosts × 30 | **1.50× as long** (3.0 s) |" in text
+    assert f"| 40 services; 2,000 MB in 20,000 files |{' **1.50× as long** (3.0 s) |' * 4}" in text
+
+
 def test_one_host_shows_the_time_that_is_added_to_a_round_trip() -> None:
     trips = {"round_trips": {"ratio": 0.8, "tulle": 40_000, "rival": 50_000}}
     paths = dict.fromkeys(("containers", "egress", "ports", "loopback"), trips)
