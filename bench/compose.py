@@ -36,6 +36,7 @@ from bench.rivals import docker_version, use_newest_docker
 from lab.engines import Engine, joined_engines
 from lab.lab import Lab
 from lab.mode import Mode
+from lab.namespace import CommandFailed
 from tulle.host.dns.container_probes import NEW_FOR
 
 FEW, MANY = effort((20, 100), (2, 3))
@@ -106,18 +107,40 @@ class Project:
             for number in range(count)
         }
         self._file = json.dumps({"services": services, "networks": {"default": {"driver": DRIVERS[name]}}})
-        self._engine, self._title = engine, f"{name} with {count}"
+        self._engine, self._title, self._network = engine, f"{name} with {count}", f"{name}_default"
         self._compose = _executable(), "--project-name", name, "--file", "-"
 
     def run(self, command: str) -> Cost:
-        host, words = self._engine.host, COMMANDS[command].split()
         cpu_before, began = _cpu_seconds(self._engine), time.perf_counter()
-        host.run(*self._compose, *words, text=self._file, env=host.environment(), timeout=600)
+        done = self._run_compose(command, check=False)
         seconds = time.perf_counter() - began
         time.sleep(0.5)  # the daemon finishes its work
         cost = Cost(seconds, _cpu_seconds(self._engine) - cpu_before)
         print(f"{self._title}, {command}: {seconds:.1f} s, daemon {cost.cpu_seconds:.2f} s", flush=True)
+        if done.returncode:
+            if not (command == "down" and self._has_deleted_endpoint(done.stderr)):
+                raise CommandFailed(done)
+            # The cost lacks only the network's removal. No other project runs that the restart could stop.
+            print(f"Docker has kept a deleted endpoint of {self._network}, so it is restarted", flush=True)
+            self._engine.stop()
+            self._engine.start()
+            self._engine.wait_network()
+            self._run_compose(command)
         return cost
+
+    def _run_compose(self, command: str, check: bool = True) -> subprocess.CompletedProcess[str]:
+        host, words = self._engine.host, (*self._compose, *COMMANDS[command].split())
+        return host.run(*words, check=check, text=self._file, env=host.environment(), timeout=600)
+
+    def _has_deleted_endpoint(self, error: str) -> bool:
+        """Whether Docker refuses to remove the network because of an endpoint that is only in its memory.
+
+        Each start lists the network's endpoints. Docker 28.1 to 29.10.0 then cache them, even one that a
+        concurrent stop has just deleted, with any driver (fixed by moby's commit a630536594). An endpoint
+        that a driver has failed to delete would still be listed with the network.
+        """
+        _, network = self._engine.api("GET", f"/networks/{self._network}")
+        return "has active endpoints" in error and network["Containers"] == {}
 
 
 def _round(places: Mapping[str, Engine], count: int, names: Iterable[str]) -> Round:
