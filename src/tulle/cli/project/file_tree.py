@@ -90,6 +90,8 @@ def checksum(path: str) -> int:
     authenticated the data, so a cryptographic hash is not worth its time."""
     result = offset = 0
     with open(path, "rb", buffering=0) as file:
+        # Python allocates the requested length first, and a whole block for each small file is slow.
+        length = min(BLOCK, os.fstat(file.fileno()).st_size)
         while True:
             try:
                 offset = os.lseek(file.fileno(), offset, os.SEEK_DATA) // BLOCK * BLOCK
@@ -97,7 +99,7 @@ def checksum(path: str) -> int:
                 if error.errno == errno.ENXIO:  # there is no more data
                     return result
                 raise
-            block = os.pread(file.fileno(), BLOCK, offset)
+            block = os.pread(file.fileno(), length, offset)
             if not _ZEROS.startswith(block):  # a hole may be stored as zeros on the other host
                 result = zlib.crc32(block, zlib.crc32(offset.to_bytes(8), result))
             offset += BLOCK
