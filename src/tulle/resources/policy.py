@@ -119,7 +119,7 @@ class AmbiguousRules(UserError):
     """
 
     def __init__(self, written: str, narrower: Rules, wider: str = "") -> None:
-        alternative = f", or {wider!r} for all ports" if wider else ""
+        alternative = f", or {wider[:200]!r} for all ports" if wider else ""
         super().__init__(
             f"{written[:60]!r} is ambiguous; write {format_rules(narrower)[:200]!r}{alternative}"
         )
@@ -141,7 +141,7 @@ def parse_rules(text: str) -> Rules:
         raise AmbiguousRules(text[match.start() :], _probably_meant(text, match))
     found, ambiguous = _parse_list(text)
     if ambiguous:
-        raise AmbiguousRules(ambiguous, _checked(found), wider=ambiguous.replace(",", ", "))
+        raise AmbiguousRules(ambiguous.strip(","), _checked(found), wider=", ".join(split_entries(text)))
     return _checked(found)
 
 

@@ -184,3 +184,12 @@ def test_addresses_that_look_like_subnets_are_found() -> None:
 def test_clients_of_dockers_ports_are_outside(rules: str, restricted: object) -> None:
     published = PortRange("tcp", 80, 82), PortRange("udp", 53, 53)
     assert list(restricted_ports(parse_rules(rules), published)) == restricted
+
+
+def test_both_remedies_for_an_ambiguous_list_keep_its_other_rules() -> None:
+    with pytest.raises(AmbiguousRules) as raised:
+        parse_rules("shop,backup:5432, outside:80")
+    assert str(raised.value) == (
+        "'shop,backup:5432' is ambiguous; write 'shop:5432, backup:5432, outside:80', or"
+        " 'shop, backup:5432, outside:80' for all ports"
+    )
