@@ -33,3 +33,9 @@ def upgrade(host: ReleasedHost) -> None:
     host.stop()
     host.upgraded = True
     host.relaunch()
+
+
+def downgrade(host: ReleasedHost) -> None:
+    host.stop()
+    host.upgraded = False
+    host.relaunch()

@@ -8,10 +8,12 @@ import re
 import pytest
 
 from e2e.port_clients import CLIENT, outside_client
-from e2e.releases import PASSWORD, VERSION_0_15, released_host, unpack_release
+from e2e.releases import PASSWORD, PREVIOUS_RELEASE, VERSION_0_15, released_host, unpack_release
 from lab import Lab, wait_until
 from lab.reach import ANSWERED, Echo, attempt
+from lab.released import released_source
 from testlib.upgrade_checks import losses, to_previous_release, upgrade
+from tulle.deploy.checks.containers import _EXEMPTIONS
 
 PORT_LIST = """table inet filter { chain input {
     type filter hook input priority 0; policy drop; iif lo accept; ct state established accept
@@ -29,6 +31,13 @@ FORWARD = """table inet filter {{ chain forward {{
 def _own_processes(lab: Lab) -> None:
     """The checks read the daemon's environment from /proc, where a forked daemon has the fork server's."""
     lab.forks = False
+
+
+def test_each_phrase_of_an_exemption_identifies_one_message_of_the_previous_release() -> None:
+    """Its reports of unapplied settings have only text, so the checks must match that."""
+    sources = [file.read_text() for file in (released_source(PREVIOUS_RELEASE) / "tulle").rglob("*.py")]
+    counts = {phrase: sum(source.count(phrase) for source in sources) for phrase in _EXEMPTIONS}
+    assert counts == dict.fromkeys(_EXEMPTIONS, 1)
 
 
 def test_a_host_that_the_allowlist_lacks_is_listed_until_its_remedy(lab: Lab) -> None:

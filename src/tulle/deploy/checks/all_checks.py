@@ -1,7 +1,7 @@
 """Runs the upgrade checks on one host."""
 
 from tulle import __version__
-from tulle.deploy.checks import cluster, containers, firewall, other_networks, traefik
+from tulle.deploy.checks import cluster, containers, data, firewall, other_networks, traefik
 from tulle.deploy.checks.results import CheckResult, Finding
 from tulle.deploy.checks.running_host import RunningHost
 from tulle.errors import UserError
@@ -19,7 +19,8 @@ CHECKS = (
     other_networks.other_networks,
     traefik.admitted_labels,
     cluster.failing_gateways,
-    cluster.copies_on_ephemeral_host,
+    cluster.unreserved_names,
+    data.data_on_several_hosts,
 )
 
 

@@ -1,11 +1,10 @@
-"""Checks whether this host would still start, forward as an egress gateway, and run its services."""
+"""Checks whether this host would still start, forward as an egress gateway, and reserve its DNS names."""
 
 from collections.abc import Iterator
 
 from tulle.deploy.checks.results import Finding
 from tulle.deploy.checks.running_host import RunningHost
 from tulle.resources.egress import RouteFailure
-from tulle.resources.labels import REPLICATED
 
 
 def not_set_up(host: RunningHost) -> Iterator[Finding]:
@@ -33,20 +32,25 @@ def failing_gateways(host: RunningHost) -> Iterator[Finding]:
             )
 
 
-def copies_on_ephemeral_host(host: RunningHost) -> Iterator[Finding]:
-    """Finds the containers on an ephemeral host whose data another host has claimed. 0.16 lets them run."""
-    if not any(row.role == "ephemeral" and row.name == host.report.router.name for row in host.report.hosts):
-        return
-    owners = {
-        (claim["project"], claim["service"].partition(" ")[0]): claim["host"]
-        for claim in host.get("claims")["claims"]
-        if claim["kind"] == "data"
-    }
+def unreserved_names(host: RunningHost) -> Iterator[Finding]:
+    """Finds the services that have never run, and whose name another project has on a common network.
+
+    This release learns a project's names from its containers' records, but 0.16 writes none before a start.
+    """
+    records = host.channel.all()
     for container in host.containers.values():
-        labels = container.labels
-        owner = owners.get((labels.project, labels.service))
-        if owner and container.id in host.attached and not labels.is_on(REPLICATED):
-            yield Finding(
-                f"{container.shown} would be cut off, because the data of its service is on {owner}",
-                f"remove it here, or add the label {REPLICATED}=true if each host has its own data",
-            )
+        project, service = container.labels.project, container.labels.service
+        if container.has_run or not project:
+            continue
+        own = host.channel.of_project(project)
+        if any(record.service == service for record in own):
+            continue
+        clients = (record for record in own if record.host != host.id)
+        networks = {endpoint.network for record in clients for endpoint in record.endpoints}
+        for other in records:
+            if other.service == service and any(each.network in networks for each in other.endpoints):
+                yield Finding(
+                    f"{container.shown} has never run, so until this host is upgraded, the name {service}"
+                    f" would mean {other.name} for {project} on upgraded hosts, even in allow rules",
+                    "start it; or upgrade this host first, and accept this change",
+                )

@@ -13,7 +13,6 @@ from tulle.features.policy.effective_rules import Access
 from tulle.features.policy.neighbours import neighbours_of
 from tulle.resources.labels import Labels
 from tulle.resources.policy import Rule, Rules, is_for_outside
-from tulle.runtimes.docker.client import DEFAULT_SOCKET, DockerClient
 from tulle.runtimes.docker.inventory import describe
 
 _ADD_RULES = "if they need access, add {} to the label tulle.allow, and recreate the container"
@@ -71,7 +70,7 @@ def _has_address(client: ContainerInfo, rule: Rule) -> bool:
 
 async def _docker_containers(host: RunningHost) -> list[ContainerInfo]:
     """The running containers. The daemon's state lacks those that have nothing to do with tulle."""
-    docker = DockerClient((host.stored("docker", "socket") or b"").decode() or DEFAULT_SOCKET)
+    docker = host.docker()
     try:
         inspected = [await docker.find(each.id) for each in await docker.containers() if each.alive]
     finally:

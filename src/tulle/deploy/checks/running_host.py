@@ -13,7 +13,11 @@ from tulle.errors import UserError
 from tulle.host.firewall.foreign.foreign_rules import ForeignTable
 from tulle.host.firewall.foreign.other_firewalls import OtherFirewalls
 from tulle.host.state.store import Record
+from tulle.mesh.peername import PeerName, format_name, parse_name
 from tulle.report.schema import ContainerReport, ProblemReport, Report
+from tulle.resources.containers.channel import ContainersChannel
+from tulle.resources.containers.record import HostRecord
+from tulle.runtimes.docker.client import DEFAULT_SOCKET, DockerClient
 
 
 class RunningHost:
@@ -37,6 +41,20 @@ class RunningHost:
     def report(self) -> Report:
         return msgspec.convert(self.get("report"), Report)
 
+    @cached_property
+    def id(self) -> PeerName:
+        return parse_name(self.report.router.name)
+
+    @cached_property
+    def ephemeral(self) -> set[PeerName]:
+        """The ephemeral hosts of the cluster."""
+        return {parse_name(row.name) for row in self.report.hosts if row.role == "ephemeral"}
+
+    def name_of(self, peer: PeerName) -> str:
+        """A host's name, or else its peer ID."""
+        peer_id = format_name(peer)
+        return next((row.nick_name for row in self.report.hosts if row.name == peer_id), "") or peer_id
+
     def problems(self, code: str) -> list[ProblemReport]:
         """The daemon's problems with a code, which this release may no longer have."""
         return [problem for problem in self.report.problems if problem.code == code]
@@ -53,6 +71,15 @@ class RunningHost:
         """The containers that the daemon has stored, by ID. They include stopped containers."""
         stored = (record for record in self.records if record.kind == inventory.KIND)
         return {key: msgspec.json.decode(value, type=ContainerInfo) for _, key, value in stored}
+
+    @cached_property
+    def channel(self) -> ContainersChannel:
+        """The stored claims and container records of all hosts. The records can be a few seconds old."""
+        return ContainersChannel(HostRecord(host=self.id), self.records)
+
+    def docker(self) -> DockerClient:
+        """A new client for the daemon's Docker Engine, which the caller must close."""
+        return DockerClient((self.stored("docker", "socket") or b"").decode() or DEFAULT_SOCKET)
 
     @cached_property
     def attached(self) -> dict[str, ContainerReport]:
