@@ -53,6 +53,14 @@ class RecordedContainers:
             return self._not_running(text, matches, start=starts[0])
         return running
 
+    def service_name(self, location: Location, text: str) -> str:
+        """``text``, if it is the service of the container there; otherwise "". Clients expect that name in
+        DNS, even if the container has lost it."""
+        is_service = any(
+            record.service == text and record.id == location.container for record in self._records
+        )
+        return text if is_service else ""
+
     def _project_at(self, location: Location) -> str:
         """The Compose project of the running container there; "" if it has none, or no record."""
         for record in self._records:

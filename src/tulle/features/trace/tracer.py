@@ -185,13 +185,14 @@ class _Run:
         if (source.peer, source.address) == (target.peer, target.address):
             written = end.nearest_name or end.text  # for ``nearest.NAME``, ``text`` is the chosen replica
             raise UserError(f"{start.text} and {written} are the same; name two containers or hosts")
+        name = dns_name(target, end.text) or self._search.recorded.service_name(target, end.text)
         path = TracedPath(
             start=as_written(source, start.text),
             end=as_written(target, end.text),
             port=self._packets.port,
             udp=self._packets.udp,
             version=self._packets.version,
-            wanted_name=end.nearest_name or dns_name(target, end.text),
+            wanted_name=end.nearest_name or name,
         )
         trace = await self._tester.diagnose(path)
         same_named = [*start.locations, *self._search.recorded.running(start.text)]
