@@ -48,11 +48,16 @@ class PlacedProject:
     def directory(self, engine: Engine) -> Path:
         return engine.host.directory / "shop"
 
-    def write(self, services: Mapping[str, Mapping[str, Any]], volumes: Sequence[str] = ("data",)) -> None:
+    def write(
+        self,
+        services: Mapping[str, Mapping[str, Any]],
+        volumes: Sequence[str] = ("data",),
+        networks: Mapping[str, Any] | None = None,
+    ) -> None:
         file = {
             "services": {name: IDLE | dict(service) for name, service in services.items()},
             "volumes": {name: {} for name in volumes},
-            "networks": {"default": {"driver": "tulle"}},
+            "networks": {"default": {"driver": "tulle"}, **(networks or {})},
         }
         for engine in self.engines:
             (self.directory(engine) / "compose.yaml").write_text(json.dumps(file))

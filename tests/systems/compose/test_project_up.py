@@ -110,3 +110,47 @@ def test_the_same_command_starts_on_each_host_what_belongs_there(lab: Lab) -> No
         # The lab has Compose as an executable, not as Docker's plugin.
         advice.run(lambda command: shop.sh(second, command.replace(" ", "-", 1)), "docker compose")
     assert_healthy(first.host, second.host)
+
+
+@pytest.mark.timeout(900)
+def test_a_project_whose_own_network_gets_the_driver_late(lab: Lab) -> None:
+    first, second = engines = joined_engines(lab, 2)
+    shop = PlacedProject(engines)
+    services: dict[str, dict[str, Any]] = {
+        "db": {"volumes": ["data:/data"], "networks": ["back"]},
+        "web": {"depends_on": ["db"], "networks": ["back"]},
+        "agent": {"networks": ["back"]},
+    }
+
+    def ids() -> dict[str, str]:
+        return {name: first.inspect(f"shop-{name}-1")["Id"] for name in services}
+
+    # The driver is only on the default network, which no service uses.
+    shop.write(services, networks={"back": {}})
+    shop.up(first)
+    first.inside("shop-db-1", "sh", "-c", "echo row >/data/rows")
+    wait_until(
+        lambda: "db does not start here" in shop.sh(second, "tulle project up --dry-run db").stdout, 90
+    )
+    refused = shop.sh(second, "tulle project up web", check=False)
+    assert "web cannot reach db on h1, because their network back is a bridge" in refused.stderr
+    assert (refused.returncode, shop.running(second)) == (1, [])
+    assert "warning: agent cannot reach db" in shop.sh(second, "tulle project up --dry-run agent").stderr
+
+    # Without `down`, Compose reconnects the containers, and drops their service names.
+    shop.write(services, networks={"back": {"driver": "tulle"}})
+    first.inside("shop-agent-1", "sh", "-c", "mkdir /store; echo row >/store/rows")
+    assert "the files of shop-agent-1 in /store/rows" in shop.sh(first, "tulle project up", False).stderr
+    wait_until(lambda: "the name db does not exist" in first.host.refuses("trace", "shop-web-1", "db").stdout)
+    first.inside("shop-agent-1", "rm", "-r", "/store")
+    shop.up(first, "--wait")
+    shop.wait_known("db", first)
+    assert shop.sh(second, "tulle project up web").stderr.count("warning") == 0
+    wait_until(lambda: second.inside("shop-web-1", "ping", "-c1", "db"))
+    assert first.inside("shop-db-1", "cat", "/data/rows") == "row"
+
+    before = ids()
+    shop.up(first, "--force-recreate", "--wait", "web")
+    assert [name for name, found in ids().items() if found != before[name]] == ["web"]
+    assert shop.running(first) == sorted(services)
+    assert_healthy(first.host, second.host)

@@ -88,7 +88,14 @@ class _ContainerMount(msgspec.Struct, frozen=True, rename="pascal"):
     writable: bool = msgspec.field(name="RW", default=True)
 
 
-class _Config(msgspec.Struct, frozen=True, rename="pascal"):
+class Process(msgspec.Struct, frozen=True, kw_only=True, rename="pascal"):
+    """The variables and the command in the ``Config`` of a container or an image."""
+
+    env: list[str] | None = None
+    cmd: list[str] | None = None
+
+
+class _Config(Process, frozen=True, rename="pascal"):
     image: str
     labels: dict[str, str] | None = None
 
@@ -97,8 +104,13 @@ class _RestartPolicy(msgspec.Struct, frozen=True, rename="pascal"):
     name: str = ""
 
 
+class _PortBinding(msgspec.Struct, frozen=True, rename="pascal"):
+    host_port: str = ""
+
+
 class _HostConfig(msgspec.Struct, frozen=True, rename="pascal"):
     restart_policy: _RestartPolicy = _RestartPolicy()
+    port_bindings: dict[str, list[_PortBinding] | None] | None = None
 
 
 class Container(msgspec.Struct, frozen=True, rename="pascal"):
@@ -115,6 +127,12 @@ class Container(msgspec.Struct, frozen=True, rename="pascal"):
     @property
     def shown(self) -> str:
         return self.name.lstrip("/")
+
+    @property
+    def host_ports(self) -> set[str]:
+        """The host's fixed ports from ``ports:``."""
+        bindings = (self.host_config.port_bindings or {}).values()
+        return {each.host_port for listed in bindings for each in listed or () if each.host_port}
 
     def label(self, key: str) -> str:
         return (self.config.labels or {}).get(key, "")
@@ -138,6 +156,10 @@ class _Mount(msgspec.Struct, frozen=True):
 class _Dependency(msgspec.Struct, frozen=True):
     condition: str = ""
 
+    @property
+    def is_job(self) -> bool:
+        return self.condition == "service_completed_successfully"
+
 
 class _Deploy(msgspec.Struct, frozen=True):
     replicas: int = 1
@@ -152,6 +174,8 @@ class _Reference(msgspec.Struct, frozen=True):
 class ComposeService(msgspec.Struct, frozen=True):
     image: str = ""
     labels: dict[str, str] = {}
+    environment: dict[str, str | None] = {}
+    command: list[str] | None = None
     volumes: list[_Mount] = []
     volumes_from: list[str] = []
     secrets: list[_Reference] = []
@@ -163,6 +187,11 @@ class ComposeService(msgspec.Struct, frozen=True):
     pid: str = ""
     scale: int = 1
     deploy: _Deploy = _Deploy()
+
+    @property
+    def process(self) -> Process:
+        variables = [f"{name}={value}" for name, value in self.environment.items() if value is not None]
+        return Process(env=variables, cmd=self.command)
 
     @property
     def is_scaled_to_zero(self) -> bool:
@@ -177,6 +206,7 @@ class _Volume(msgspec.Struct, frozen=True):
 
 class _Network(msgspec.Struct, frozen=True):
     name: str = ""
+    driver: str = ""
     external: bool = False
 
 
@@ -187,7 +217,7 @@ class _File(msgspec.Struct, frozen=True):
 
 
 class Project(msgspec.Struct, frozen=True):
-    """The output of ``docker compose config``, without what tulle does not need, such as passwords."""
+    """The output of ``docker compose config``, without what tulle does not need."""
 
     name: str
     services: dict[str, ComposeService] = {}
@@ -217,11 +247,7 @@ class Project(msgspec.Struct, frozen=True):
                     self._mount(each, existing) for each in service.volumes if each.type in ("volume", "bind")
                 ],
                 attached_to=_attached_to(service),
-                jobs=[
-                    job
-                    for job, dependency in service.depends_on.items()
-                    if dependency.condition == "service_completed_successfully"
-                ],
+                jobs=[job for job, dependency in service.depends_on.items() if dependency.is_job],
             )
             for name, service in self.services.items()
         ]

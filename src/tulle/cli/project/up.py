@@ -11,12 +11,13 @@ from typing import NamedTuple
 import click
 import msgspec
 
-from tulle.cli.project import container_files, docker
+from tulle.cli.project import container_files, docker, networks
 from tulle.cli.session import Session, json_option, note, pass_session, say, say_json, say_table, text_output
 from tulle.errors import UserError
 from tulle.host.system.paths import path_exists
 from tulle.resources.containers.compose_spec import PlacementBody
-from tulle.resources.containers.placement import Plan
+from tulle.resources.containers.placement import Plan, Rule
+from tulle.resources.labels import REPLICATED, SERVICE
 from tulle.text import some_of
 
 _GLOBAL_WITH_VALUE = (
@@ -40,6 +41,7 @@ _WITH_VALUE = (
 )
 _DELETING = "-y", "--yes", "-V", "--renew-anon-volumes"
 """With these options, Compose deletes a changed volume, or abandons an anonymous one."""
+_RECREATING = "--force-recreate", "--always-recreate-deps", "--no-recreate"
 _FILE_NAMES = "compose.yaml", "compose.yml", "docker-compose.yaml", "docker-compose.yml"
 
 
@@ -96,6 +98,28 @@ class Arguments(NamedTuple):
         options = [word for option in kept if option != ("-d",) for word in _words(option)]
         return [*self.compose(), "up", "-d", "--no-deps", *options, *services]
 
+    def without(self, *names: str) -> Arguments:
+        return self._replace(options=[option for option in self.options if option[0] not in names])
+
+    def recreate(self, services: Sequence[str]) -> list[str]:
+        """The Compose command that replaces these services' containers. A later ``up`` starts the new ones,
+        after their dependencies."""
+        kept = self.without(*_RECREATING, "--wait", "--wait-timeout", "--no-start")
+        return kept._replace(options=[*kept.options, ("--force-recreate",), ("--no-start",)]).up(services)
+
+    def commands(self, services: Sequence[str]) -> list[list[str]]:
+        """The Compose commands that bring these services up, in their order.
+
+        Compose applies ``--force-recreate`` to the services on its command line, but not to their
+        dependencies. ``up`` must list those too, so the services of the user are then recreated separately.
+        """
+        recreating = {option for option in self.options if option[0] in _RECREATING}
+        forced = [name for name in services if name in self.services or not self.services]
+        if recreating != {("--force-recreate",)} or len(forced) == len(services):
+            return [self.up(services)] if services else []
+        start = self.without("--force-recreate").up(services)
+        return [self.recreate(forced), start] if forced else [start]
+
 
 def _split(word: str) -> list[tuple[str, ...]]:
     """The options in one word, such as "--pull=never" or "-dt5", each with its value if the word has it."""
@@ -113,7 +137,7 @@ def _words(option: tuple[str, ...]) -> tuple[str, ...]:
 
 
 @click.command(context_settings={"ignore_unknown_options": True})
-@click.option("--dry-run", is_flag=True, help="Only print the placement, and the plain Compose command.")
+@click.option("--dry-run", is_flag=True, help="Only print the placement, and the plain Compose commands.")
 @json_option()
 @click.argument("words", nargs=-1, type=click.UNPROCESSED, metavar="[COMPOSE_OPTION]... [SERVICE]...")
 @pass_session
@@ -138,22 +162,56 @@ def up(session: Session, dry_run: bool, as_json: bool, words: tuple[str, ...]) -
         named=arguments.services,
         preview=dry_run,
     )
-    plan = _placement(session, body, selected)
+    whole_plan = _placement(session, body)
+    plan = _only(selected, whole_plan)
     scaled_to_zero = [name for name in selected if project.services[name].is_scaled_to_zero]
     here = [each.service for each in plan.services if each.is_here and each.service not in scaled_to_zero]
-    command = arguments.up(here) if here else []
+    if warnings := networks.check_bridges(project, whole_plan, here):
+        plan = msgspec.structs.replace(plan, warnings=[*plan.warnings, *warnings])
+    commands = arguments.commands(here)
     with text_output(as_json):
-        _show(plan, scaled_to_zero, command, dry_run)
+        _show(plan, scaled_to_zero, commands, dry_run)
+        _explain_left_out(project.name, plan, arguments.services)
     status = 0
     removed = [replica.name for replica in plan.remove]  # a dry run reports what it would remove
     if not dry_run:
-        if command:
-            status = subprocess.run(command, stdout=sys.stderr if as_json else None, check=False).returncode
+        status = _run(commands, as_json)
+        if here and status >= 0 and (nameless := networks.without_service_name(project, here)):
+            status = _run(_renaming(arguments, here, nameless), as_json)
         removed = _remove_replaced(session, body, selected) if plan.remove and not status else []
     if as_json:
         services = msgspec.to_builtins(plan.services)
-        say_json({"project": project.name, "services": services, "command": command, "removed": removed})
+        say_json({"project": project.name, "services": services, "commands": commands, "removed": removed})
     return status if status >= 0 else 128 - status  # -N means signal N, which shells report as 128 + N
+
+
+def _run(commands: Sequence[Sequence[str]], as_json: bool) -> int:
+    """Run Compose commands until one fails. Returns the exit status."""
+    for command in commands:
+        if status := subprocess.run(command, stdout=sys.stderr if as_json else None, check=False).returncode:
+            return status
+    return 0
+
+
+def _renaming(
+    arguments: Arguments, here: Sequence[str], nameless: Sequence[docker.Container]
+) -> list[list[str]]:
+    """The Compose commands that recreate the containers that have lost their service names.
+
+    Raises UserError if that could delete data, or if the user has forbidden it.
+    """
+    services = sorted({container.label(SERVICE) for container in nameless})
+    problem = f"Compose has left {some_of(services)} without service names on a changed network"
+    remedy = "run this command again with --force-recreate"
+    if ("--no-recreate",) in arguments.options:
+        raise UserError(f"{problem}; {remedy} instead of --no-recreate")
+    for container in nameless:
+        if paths := container_files.possible_data(container):
+            raise UserError(
+                f"{problem}; {remedy}, which deletes the files of {container.shown} in {some_of(paths)}"
+            )
+    note(f"{problem}, so the containers are recreated")
+    return [arguments.recreate(services), arguments.without(*_RECREATING).up(here)]
 
 
 def _read_project(arguments: Arguments) -> tuple[docker.Project, list[str]] | None:
@@ -171,7 +229,12 @@ def _read_project(arguments: Arguments) -> tuple[docker.Project, list[str]] | No
             return None
         projects.append(docker.Project.parse(done.stdout))
     whole, selected = projects[0], projects[-1]
-    merged = docker.Project(whole.name, selected.services | whole.services, whole.volumes | selected.volumes)
+    merged = docker.Project(
+        name=whole.name,
+        services=selected.services | whole.services,
+        volumes=whole.volumes | selected.volumes,
+        networks=whole.networks | selected.networks,
+    )
     if not any(option[0] == "--no-deps" for option in arguments.options):
         return merged, list(selected.services)  # ``config`` has added their dependencies
     return merged, arguments.services or list(selected.services)
@@ -193,18 +256,21 @@ def project_directory(arguments: Arguments) -> str:
     )
 
 
-def _placement(session: Session, body: PlacementBody, selected: Sequence[str]) -> Plan:
-    """Ask the daemon where the project's services belong, and keep the part about the ``selected`` ones.
+def _placement(session: Session, body: PlacementBody) -> Plan:
+    """Ask the daemon where the project's services belong.
 
     The plan's ``remove`` lists this host's replicas of services that are ready on another host. With
     ``body.preview``, the daemon remembers nothing about the request.
     """
     try:
-        plan = msgspec.convert(
+        return msgspec.convert(
             session.client.post("services", "placement", body=msgspec.to_builtins(body)), Plan
         )
     except UserError as error:
         raise UserError(f"{error}. Nothing was changed", error.status) from None
+
+
+def _only(selected: Sequence[str], plan: Plan) -> Plan:
     return msgspec.structs.replace(
         plan,
         services=[each for each in plan.services if each.service in selected],
@@ -212,7 +278,9 @@ def _placement(session: Session, body: PlacementBody, selected: Sequence[str]) -
     )
 
 
-def _show(plan: Plan, scaled_to_zero: Sequence[str], command: Sequence[str], dry_run: bool) -> None:
+def _show(
+    plan: Plan, scaled_to_zero: Sequence[str], commands: Sequence[Sequence[str]], dry_run: bool
+) -> None:
     for warning in plan.warnings:
         note(f"warning: {warning}")
     rows: list[tuple[str, str, str]] = []
@@ -223,13 +291,25 @@ def _show(plan: Plan, scaled_to_zero: Sequence[str], command: Sequence[str], dry
             hosts = ", ".join(f"{host} (here)" if host == plan.host else host for host in each.hosts)
             rows.append((each.service, hosts or "-", each.reason))
     say_table([("SERVICE", "HOST", "REASON"), *rows])
-    if not command:
+    if not commands:
         say("no service belongs to this host")
     if dry_run:
         for replica in plan.remove:
             say(f"would stop {replica.name}, because {replica.service} is ready on another host")
-        if command:
+        for command in commands:
             say(shlex.join(command))
+
+
+def _explain_left_out(project: str, plan: Plan, named: Sequence[str]) -> None:
+    """Say what to do about a service that the user has specified, but that stays with its data."""
+    for each in plan.services:
+        if each.service in named and each.rule is Rule.DATA and not each.is_here:
+            move = shlex.join(("tulle", "project", "move", project, each.service, "SSH_TARGET"))
+            say(
+                f"{each.service} does not start here, because it needs data on {some_of(each.hosts)}; run"
+                f" `{move}` there to move it, or if each host should have its own data, give the services"
+                f' that write it the label {REPLICATED}: "true"'
+            )
 
 
 def _remove_replaced(session: Session, body: PlacementBody, selected: Sequence[str]) -> list[str]:
@@ -237,7 +317,7 @@ def _remove_replaced(session: Session, body: PlacementBody, selected: Sequence[s
 
     It asks the daemon again, because the other host's replica may have failed while Compose ran.
     """
-    replicas = _placement(session, msgspec.structs.replace(body, preview=True), selected).remove
+    replicas = _only(selected, _placement(session, msgspec.structs.replace(body, preview=True))).remove
     removed = []
     for replica in replicas:
         docker.run("docker", "stop", replica.id)

@@ -44,3 +44,21 @@ def test_the_projects_directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch)
     typed = "", "-f ../a/b.yaml -f c.yaml", "-f c.yaml --project-directory /srv"
     found = [project_directory(Arguments.parse(words.split())) for words in typed]
     assert found == [str(tmp_path), str(tmp_path / "a"), "/srv"]
+
+
+@pytest.mark.parametrize(
+    ("typed", "endings"),
+    [
+        ("--force-recreate --wait web", ["--force-recreate --no-start web", "--wait db web"]),
+        ("--force-recreate elsewhere", ["db web"]),
+        ("--force-recreate", ["--force-recreate db web"]),
+        ("--force-recreate web db", ["--force-recreate db web"]),
+        ("--force-recreate --always-recreate-deps web", ["--force-recreate --always-recreate-deps db web"]),
+    ],
+)
+def test_dependencies_are_not_recreated_by_force(
+    typed: str, endings: list[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(docker, "compose_command", lambda: ("compose",))
+    commands = Arguments.parse(typed.split()).commands(["db", "web"])
+    assert commands == [f"compose up -d --no-deps {ending}".split() for ending in endings]
