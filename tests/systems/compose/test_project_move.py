@@ -17,7 +17,10 @@ from testlib.health import assert_healthy
 from testlib.interrupted_move import AFTER_CLAIM, BEFORE_CLAIM, KILL
 
 SERVICES: dict[str, dict[str, Any]] = {
-    "db": {"volumes": ["data:/data", "./files/uploads:/uploads"]},
+    "db": {
+        "volumes": ["data:/data", "./files/uploads:/uploads"],
+        "environment": {"PASSWORD": "${PASSWORD:-a$$b}", "NUMBER": 1, "EMPTY": "", "UNSET": None},
+    },
     "backup": {"volumes": ["data:/data:ro", "/unused"], "network_mode": "service:db"},
     "web": {"restart": "always"},
     "restore": {
@@ -204,6 +207,10 @@ def test_a_move_that_would_leave_data_behind_stops_nothing(lab: Lab) -> None:
     assert "backup has data that is only in its container" in refusal()
     first.inside("shop-backup-1", "rm", "/unused/dump")
 
+    (env_file := shop.directory(second) / ".env").write_text("PASSWORD=outdated\n")
+    assert "db would run with other settings on h2: PASSWORD. " in refusal()
+    env_file.unlink()
+
     outside = first.host.directory / "outside"
     for engine in shop.engines:
         (shop.directory(engine) / "app.db").write_text(engine.host.short)
@@ -214,6 +221,11 @@ def test_a_move_that_would_leave_data_behind_stops_nothing(lab: Lab) -> None:
         shop.write(SERVICES | {"db": {"volumes": [*SERVICES["db"]["volumes"], mount]}})
         shop.up(first)
         assert reason in refusal()
+    shop.write(SERVICES | {"db": SERVICES["db"] | {"ports": ["5432:5432"]}})
+    shop.up(first)
+    env_file.write_text("PASSWORD=intended\n")
+    preview = f"tulle project move shop db h2 --directory {shop.directory(second)} --allow-other-settings"
+    assert "port 5432 will close on h1" in shop.sh(first, f"{preview} </dev/null", False).stdout
     shop.write(SERVICES | {"db": {"volumes": ["data:/elsewhere"]}})
     assert "db would not mount" in refusal()
     second.docker("image", "rm", IMAGE)

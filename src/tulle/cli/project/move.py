@@ -42,6 +42,11 @@ _PROJECT_NAME = re.compile(r"[a-z0-9][a-z0-9_-]*")
     is_flag=True,
     help="Move even if the containers have files outside their volumes. An image on the source keeps them.",
 )
+@click.option(
+    "--allow-other-settings",
+    is_flag=True,
+    help="Move even if the target's files give a service other variables or another command.",
+)
 @click.option("-y", "--yes", is_flag=True, help="Do not ask.")
 @json_option()
 @pass_session
@@ -53,6 +58,7 @@ def move(
     pull: bool,
     directory: str,
     leave_container_files: bool,
+    allow_other_settings: bool,
     yes: bool,
     as_json: bool,
 ) -> None:
@@ -81,7 +87,7 @@ def move(
         if steps.is_done:
             inform(f"{service} of {project} is on {target} already")
         else:
-            if warnings := steps.check(directory, copy_image):
+            if warnings := steps.check(directory, copy_image, allow_other_settings):
                 note(f"Compose on {target}: {warnings}")
             if not steps.has_moved:
                 _confirm(steps, yes)
@@ -114,6 +120,8 @@ def _confirm(steps: Move, yes: bool) -> None:
     inform(f"{steps.source.name} will stop {', '.join(steps.leaving.containers)}")
     for item in steps.leaving.items:
         inform(f"{steps.target.name} will get {item.shown} ({megabytes(item.size)})")
+    for port in steps.leaving.ports:
+        inform(f"port {port} will close on {steps.source.name}, because `ports:` follows its service")
     can_ask = not yes and sys.stdin is not None and sys.stdin.isatty()
     if steps.container_files and not (can_ask and _may_leave(steps)):
         raise container_files_refusal(steps.container_files)

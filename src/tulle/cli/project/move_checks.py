@@ -32,6 +32,7 @@ from tulle.resources.containers.data_stores import is_scratch
 from tulle.resources.containers.host_label import is_listed
 from tulle.resources.containers.record import Storage
 from tulle.resources.labels import HOSTS, PROJECT, REPLICATED, SERVICE
+from tulle.text import some_of
 
 SPARE_BYTES = 64 << 20
 """What must stay free on the target, so that the copy does not fill the disk on which the daemon writes."""
@@ -46,6 +47,7 @@ _DEFAULT_FILES = {
 class _Image(msgspec.Struct, frozen=True, rename="pascal"):
     id: str
     created: str = ""
+    config: docker.Process | None = None
     layers: dict[str, object] = msgspec.field(name="RootFS", default_factory=dict)
 
 
@@ -112,6 +114,7 @@ def survey_source(project: str, members: Sequence[Member]) -> Source:
             structs.replace(item, size=file_tree.size(path)) for item, path in zip(items, paths, strict=True)
         ],
         inputs=sorted(read_volumes.difference(volumes)),  # not copied, so the target must have filled its own
+        ports=sorted({port for container in containers.values() for port in container.host_ports}),
     )
 
 
@@ -184,7 +187,8 @@ def _existing(container: Container, location: Location) -> Service:
         if mount.type in ("bind", "volume")
     ]
     image = structs.replace(_image(container.image), name=container.config.image)
-    return Service(image=image, mounts=mounts, is_active=container.state.running)
+    process = docker.Process(env=container.config.env, cmd=container.config.cmd)
+    return Service(image=image, mounts=mounts, is_active=container.state.running, process=process)
 
 
 def _location_of(container: Container) -> Location:
@@ -249,6 +253,7 @@ def survey_target(source: Source, directory: str) -> Target:
                 for mount in (*spec.mounts, *defined.file_mounts(spec.name))
             ],
             is_active=spec.name in enabled,
+            process=defined.services[spec.name].process,
             label=spec.labels.get(HOSTS),
         )
     return Target(location=location, services=services, warnings=done.stderr.strip())
@@ -308,6 +313,33 @@ def compare(source: Source, target: Target, host: str, copy_image: str) -> None:
                     f" {host}; give both hosts the same Compose file, and update the service first with"
                     " `tulle project up`"
                 )
+
+
+def compare_settings(source: Source, target: Target, host: str) -> None:
+    """Check that the services would have the same variables and commands on the target.
+
+    The target's ``.env`` may be outdated, and variables from the user's shell never reach the target. A
+    service could then start with a default password, or ignore its data because of another path or name.
+    """
+    for name, service in source.services.items():
+        ours, theirs = _settings(service), _settings(target.services[name])
+        if different := sorted(key for key in ours | theirs if ours.get(key) != theirs.get(key)):
+            raise UserError(
+                f"{name} would run with other settings on {host}: {some_of(different)}. Give both hosts the"
+                " same Compose file and .env, including the variables that you set in your shell, and update"
+                f" {name} with `tulle project up`; if the difference is intended, add --allow-other-settings"
+            )
+
+
+def _settings(service: Service) -> dict[str, object]:
+    """A service's variables and command, by their names for the user. The image's defaults are included."""
+    process, defaults = service.process, service.image.defaults
+    variables = dict(
+        entry.split("=", 1) for entry in (*(defaults.env or ()), *(process.env or ())) if "=" in entry
+    )
+    # Docker's client adds its host's proxy settings to each container.
+    own = {name: value for name, value in variables.items() if not name.lower().endswith("_proxy")}
+    return {**own, "its command": process.cmd or defaults.cmd}
 
 
 def uncopied_paths(source: Source, services: dict[str, Service], *, read_only: bool) -> list[str]:
@@ -373,7 +405,8 @@ def _image(name: str) -> Image:
     found = docker.inspect("image", [name], _Image)
     if not found:
         return Image(name=name)
-    return Image(name=name, id=found[0].id, content=f"{found[0].created} {found[0].layers.get('Layers')}")
+    content = f"{found[0].created} {found[0].layers.get('Layers')}"
+    return Image(name=name, id=found[0].id, content=content, defaults=found[0].config or docker.Process())
 
 
 def _relative(path: str, directory: str) -> str:

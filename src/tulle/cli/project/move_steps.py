@@ -121,11 +121,12 @@ class Move:
         self.stopped: list[str] = []
         """The containers that this command has stopped."""
 
-    def check(self, directory: str, copy_image: str) -> str:
+    def check(self, directory: str, copy_image: str, allows_other_settings: bool = False) -> str:
         """Raise UserError if the move would fail or lose data. Returns Compose's warnings on the target.
 
         ``directory``: the project's path on the target, or "". ``copy_image``: the command to recommend for
-        a missing image, with braces for the image's name.
+        a missing image, with braces for the image's name. ``allows_other_settings``: the services may get
+        other variables or commands on the target.
         """
         self.leaving = leaving = self.source.call(MoveHost.survey_source)
         if leaving.items and not self._claimed:
@@ -142,6 +143,8 @@ class Move:
         ]
         if not self.has_moved:
             move_checks.compare(leaving, arriving, self.target.name, copy_image)
+            if not allows_other_settings:
+                move_checks.compare_settings(leaving, arriving, self.target.name)
             self.target.call(MoveHost.check_destinations, leaving)
             needed = move_checks.uncopied_paths(leaving, arriving.services, read_only=True)
             if missing := self.target.call(MoveHost.missing, needed):

@@ -5,6 +5,7 @@ The *source* is the host that has the project's data, and the target is the host
 
 import msgspec
 
+from tulle.cli.project.docker import Process
 from tulle.resources.containers.compose_spec import MountSpec
 
 
@@ -38,6 +39,7 @@ class Image(msgspec.Struct, frozen=True, kw_only=True):
     name: str
     id: str = ""
     content: str = ""
+    defaults: Process = Process()
 
 
 class Service(msgspec.Struct, frozen=True, kw_only=True):
@@ -45,11 +47,13 @@ class Service(msgspec.Struct, frozen=True, kw_only=True):
 
     The ``source`` of a bind mount is relative if it is inside the project. ``label``: ``tulle.hosts``.
     ``is_active``: it runs on the source, or needs no further profile on the target.
+    ``process`` may contain passwords, so its values are never shown.
     """
 
     image: Image
     mounts: list[MountSpec]
     is_active: bool
+    process: Process
     label: str | None = None
 
 
@@ -58,6 +62,7 @@ class Source(msgspec.Struct, frozen=True, kw_only=True):
 
     ``containers``: their names, for messages. ``items``: the data to copy. ``inputs``: the volumes with files
     that the services only read. These are not copied, so the target must have filled its own.
+    ``ports``: the host ports that the containers publish through Docker, which close on the source.
     """
 
     location: Location
@@ -65,6 +70,7 @@ class Source(msgspec.Struct, frozen=True, kw_only=True):
     containers: list[str]
     items: list[Item]
     inputs: list[str]
+    ports: list[str]
 
 
 class Target(msgspec.Struct, frozen=True, kw_only=True):

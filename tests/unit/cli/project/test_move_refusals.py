@@ -4,6 +4,7 @@ import json
 import os
 import subprocess
 from collections.abc import Callable
+from contextlib import nullcontext
 from pathlib import Path
 from unittest.mock import create_autospec
 
@@ -36,6 +37,10 @@ class Shop:
         """The container's own files, and directories with a final slash."""
         self.networks: dict[str, object] = {}
         self.files: dict[str, dict[str, object]] = {"secrets": {}, "configs": {}}
+        self.config: dict[str, object] = {}
+        """Further fields of the container's ``Config``."""
+        self.definition: dict[str, object] = {}
+        """Further fields of the service in h2's Compose file."""
         self.on_stop: Callable[[], object] = lambda: None
         for host in ("h1", "h2"):
             (root / host).mkdir()
@@ -78,7 +83,7 @@ class Shop:
             case "container", "inspect":
                 output = json.dumps([self._container()])
             case "image", "inspect":
-                output = '[{"Id": "image"}]'
+                output = '[{"Id": "image", "Config": {"Env": ["PGDATA=/data"], "Cmd": ["serve"]}}]'
             case "compose", "-p" if self.has_profile and words[-1] != "db":
                 output = '{"name": "shop"}'
             case "compose", "-p":
@@ -99,7 +104,7 @@ class Shop:
             "Name": "/shop-db-1",
             "Image": "image",
             "State": {"Running": self.runs, "StartedAt": "2027-01-01"},
-            "Config": {"Image": self.image, "Labels": labels},
+            "Config": {"Image": self.image, "Labels": labels, **self.config},
             "Mounts": [
                 {
                     "Type": "volume" if each.volume else "bind",
@@ -124,7 +129,8 @@ class Shop:
             if not each.volume
         ]
         files = {kind: [{"source": name} for name in names] for kind, names in self.files.items()}
-        return {"image": self.image, "volumes": volumes, "networks": dict.fromkeys(self.networks), **files}
+        basics = {"image": self.image, "volumes": volumes, "networks": dict.fromkeys(self.networks)}
+        return {**basics, **files, **self.definition}
 
 
 @pytest.fixture
@@ -234,3 +240,26 @@ def test_a_read_only_directory_with_files_must_not_be_empty_on_the_target(shop: 
         shop.check()
     (copy / "logo").touch()
     shop.check()
+
+
+@pytest.mark.parametrize(
+    ("definition", "different"),
+    [
+        ({"environment": {"KEY": "a$$b", "UNSET": None}}, ""),
+        ({"environment": {"KEY": "a$$b", "PGDATA": "/data"}, "command": ["serve"]}, ""),
+        ({"environment": {"KEY": "default"}}, "KEY"),
+        ({"environment": {"PGDATA": "/other"}}, "KEY, PGDATA"),
+        ({"environment": {"KEY": "a$$b"}, "command": ["serve", "--no-password"]}, "its command"),
+    ],
+)
+def test_a_service_must_keep_its_variables_and_command(
+    shop: Shop, definition: dict[str, object], different: str
+) -> None:
+    shop.config = {"Env": ["KEY=a$b", "PGDATA=/data", "HTTP_PROXY=http://proxy"], "Cmd": ["serve"]}
+    shop.definition = definition
+    with (
+        pytest.raises(UserError, match=rf"other settings on h2: {different}\. ")
+        if different
+        else nullcontext()
+    ):
+        shop.check()
