@@ -35,7 +35,7 @@ LISTINGS = {
     "network ls": "/networks",
     "port ls": "/published-ports",
     "policy ls": "/rules",
-    "project ls": "/claims",
+    "project ls": "/services",
     "gateway ls": "/gateways",
     "client ls": "/clients",
     "token ls": "/join-tokens",
