@@ -28,7 +28,7 @@ def test_three_fresh_machines_and_an_unauthenticated_host(
     can_log_in(one, two, three)
     assert "tulle host add root@HOST" in one.sh("tulle init").stdout
     one.sh(f"tulle host add root@{two.address} root@{three.address}", timeout=900)
-    stranger.sh(f"tulle init --unauthenticated; tulle set --peers {one.address}")
+    stranger.sh(f"tulle init --unauthenticated; tulle host connect {one.address}")
     refused = "tulle status connections | grep 'the peer uses a password'"
     wait_until(lambda: stranger.sh(refused, check=False).stdout, 60, "the stranger is refused")
 
