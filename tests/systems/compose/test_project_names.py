@@ -28,14 +28,14 @@ def test_the_advice_of_trace_joins_the_projects(lab: Lab) -> None:
         host = engine.host
         host.run(program, "--project-directory", lab.directory, *words.split(), env=host.environment())
 
-    def advice() -> list[tuple[str, str]]:
+    def advised_projects() -> list[str]:
         trace = second.host.refuses("trace", "web", "db").stdout
-        return re.findall(rf"on {second.host.short}, run `docker compose (.*?)`.*`(-p .*?)`", trace)
+        return re.findall(r"in the project (\w+), .* same name on all hosts", " ".join(trace.split()))
 
     compose(first, "-p shop up -d db")
     second.wait_network("shop_default")
     compose(second, "-p store up -d web")
-    ((down, option),) = wait_until(advice, 30)
-    compose(second, down)
-    compose(second, f"{option} up -d web")
-    wait_until(lambda: second.inside("shop-web-1", "ping", "-c", "1", "db"), 30)
+    (project,) = wait_until(advised_projects, 30)
+    compose(first, "-p shop down")
+    compose(first, f"-p {project} up -d db")
+    wait_until(lambda: second.inside("store-web-1", "ping", "-c", "1", "db"), 30)

@@ -53,6 +53,9 @@ def test_the_guide_and_a_service_name_that_both_projects_have(lab: Lab) -> None:
     wait_until(lambda: address in first.host.tulle("dns", "ls"), what="its name has arrived")
     assert not reaches_db(second, "dashboard"), "the rule web means the project's own service"
     assert reaches_db(second, "prod-web-02")
+    mixed = "web on the network shop_default resolves to containers of the projects reports, shop"
+    wait_until(lambda: any(mixed in each["Text"] for each in first.host.report()["Problems"]), what=mixed)
+    second.docker("rm", "--force", "dashboard")
     assert_healthy(*lab.hosts)
 
 
