@@ -63,6 +63,23 @@ def test_the_hosts_own_connections_lose_no_packet(lab: Lab) -> None:
     wait_until(lambda: ruleset() == before, what="no table or chain of the new release is left")
 
 
+def test_exposed_addresses_survive_the_documented_downgrade(lab: Lab) -> None:
+    host = released_host(lab)
+    host.upgraded = True
+    host.launch()
+    host.tulle("daemon", "expose", "10.2.0.1/24")
+    for flags in ((), ("--forward",)):
+        host.tulle("daemon", "expose", "--without-masquerade", *flags, "10.3.0.1/24")
+    host.upgraded = False
+    for end in (host.kill, host.reboot):
+        end()
+        host.relaunch()
+        (exposed,) = host.report()["Containers"]
+        assert exposed["Addresses"] == ["10.2.0.1/24", "10.3.0.1/24"]
+        assert exposed["WithoutMasquerade"] == ["10.3.0.1/24"]
+        wait_until(lambda: host.tulle("status", "--check"), what="no problems")
+
+
 def test_members_stay_while_hosts_are_upgraded_one_by_one(lab: Lab) -> None:
     one, two, revoked = old = [released_host(lab) for _ in range(3)]
     one.launch("--password", PASSWORD)
