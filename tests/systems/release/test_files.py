@@ -164,7 +164,9 @@ def test_docker_loads_the_image(lab: Lab, release: Path) -> None:
     (engine,) = engines(lab, 1)
     with (release / "tulle-image.tar").open("rb") as archive:
         engine.docker("load", stdin=archive, timeout=300)
-    names = {"amd64": "tulle", "arm64": f"tulle:{__version__}-arm64"}
+    # containerd's image store keeps both architectures under one name, and chooses its own.
+    is_classic = "containerd.snapshotter" not in engine.docker("info", "--format={{.DriverStatus}}").stdout
+    names = {"amd64": "tulle", "arm64": f"tulle:{__version__}-arm64"} if is_classic else {NATIVE: "tulle"}
     for architecture, name in names.items():
         assert (
             engine.docker("image", "inspect", "--format={{.Architecture}}", name).stdout.strip()
