@@ -24,6 +24,7 @@ SERVICES: dict[str, dict[str, Any]] = {
     },
     "debug": {"profiles": ["debug"]},
 }
+OPTIONAL = {"condition": "service_started", "required": False}
 
 
 def reported(lines: Callable[[], str], text: str) -> None:
@@ -119,7 +120,8 @@ def test_a_project_whose_own_network_gets_the_driver_late(lab: Lab) -> None:
     services: dict[str, dict[str, Any]] = {
         "db": {"volumes": ["data:/data"], "networks": ["back"]},
         "web": {"depends_on": ["db"], "networks": ["back"]},
-        "agent": {"networks": ["back"]},
+        "agent": {"networks": ["back"], "depends_on": {"db": OPTIONAL}},
+        "sidecar": {"network_mode": "service:agent"},
     }
 
     def ids() -> dict[str, str]:
@@ -127,6 +129,7 @@ def test_a_project_whose_own_network_gets_the_driver_late(lab: Lab) -> None:
 
     # The driver is only on the default network, which no service uses.
     shop.write(services, networks={"back": {}})
+    shop.up(first, "--force-recreate", "sidecar")  # before it has a namespace to join
     shop.up(first)
     first.inside("shop-db-1", "sh", "-c", "echo row >/data/rows")
     wait_until(
@@ -139,10 +142,15 @@ def test_a_project_whose_own_network_gets_the_driver_late(lab: Lab) -> None:
 
     # Without `down`, Compose reconnects the containers, and drops their service names.
     shop.write(services, networks={"back": {"driver": "tulle"}})
-    first.inside("shop-agent-1", "sh", "-c", "mkdir /store; echo row >/store/rows")
-    assert "the files of shop-agent-1 in /store/rows" in shop.sh(first, "tulle project up", False).stderr
+    writers = "shop-agent-1", "shop-sidecar-1"
+    for name in writers:
+        first.inside(name, "sh", "-c", "mkdir /store; echo row >/store/rows")
+    refusal = shop.sh(first, "tulle project up", False).stderr
+    assert "again with `--force-recreate agent db web`, which deletes the files of" in refusal
+    assert all(f"of {name} in /store/rows" in refusal for name in writers)
     wait_until(lambda: "the name db does not exist" in first.host.refuses("trace", "shop-web-1", "db").stdout)
-    first.inside("shop-agent-1", "rm", "-r", "/store")
+    for name in writers:
+        first.inside(name, "rm", "-r", "/store")
     shop.up(first, "--wait")
     shop.wait_known("db", first)
     assert shop.sh(second, "tulle project up web").stderr.count("warning") == 0
@@ -153,4 +161,11 @@ def test_a_project_whose_own_network_gets_the_driver_late(lab: Lab) -> None:
     shop.up(first, "--force-recreate", "--wait", "web")
     assert [name for name, found in ids().items() if found != before[name]] == ["web"]
     assert shop.running(first) == sorted(services)
+
+    # Compose 5 treats a network without a hash as 2.26 treats every network: it keeps it.
+    labels = "--label=com.docker.compose.project=shop", "--label=com.docker.compose.network=old"
+    first.docker("network", "create", *labels, "shop_old")
+    networks = {name: {"driver": "tulle"} for name in ("back", "old")}
+    shop.write(services | {"late": {"networks": ["old"]}}, networks=networks)
+    assert "has kept the old bridge shop_old" in shop.sh(first, "tulle project up late", False).stderr
     assert_healthy(first.host, second.host)

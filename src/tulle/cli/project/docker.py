@@ -6,7 +6,7 @@ tulle never parses a Compose file itself, but reads the output of ``docker compo
 import os
 import shutil
 import subprocess
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from functools import cache
 from typing import Any
 
@@ -14,7 +14,7 @@ import msgspec
 
 from tulle.errors import UserError
 from tulle.resources.containers.compose_spec import MountSpec, ServiceSpec
-from tulle.resources.labels import HOSTS, REPLICATED
+from tulle.resources.labels import HOSTS, PROJECT, REPLICATED
 from tulle.resources.port_forms import LABEL as PUBLISH
 
 _PLACEMENT_LABELS = HOSTS, REPLICATED, PUBLISH
@@ -44,6 +44,12 @@ def inspect[Found](kind: str, names: Sequence[str], shape: type[Found]) -> list[
     if len(found) < len(names):
         run("docker", "version")  # raises UserError if the cause is an engine that is down
     return [msgspec.convert(each, shape) for each in found]
+
+
+def containers_of[Found](project: str, shape: type[Found]) -> list[Found]:
+    """A project's containers on this host, running or not, except those of ``compose run``."""
+    filters = f"--filter=label={PROJECT}={project}", "--filter=label=com.docker.compose.oneoff=False"
+    return inspect("container", run("docker", "ps", "-aq", *filters).stdout.split(), shape)
 
 
 def require_local_engine() -> None:
@@ -155,6 +161,7 @@ class _Mount(msgspec.Struct, frozen=True):
 
 class _Dependency(msgspec.Struct, frozen=True):
     condition: str = ""
+    required: bool = True
 
     @property
     def is_job(self) -> bool:
@@ -251,6 +258,11 @@ class Project(msgspec.Struct, frozen=True):
             )
             for name, service in self.services.items()
         ]
+
+    def sidecars(self, services: Collection[str]) -> set[str]:
+        """The services that share these services' namespaces or volumes, even indirectly."""
+        direct = {name for name, each in self.services.items() if set(_attached_to(each)) & set(services)}
+        return direct | self.sidecars(direct) if direct else direct
 
     def external_networks(self, service: str) -> list[str]:
         used = (self.networks.get(key, _Network()) for key in self.services[service].networks)

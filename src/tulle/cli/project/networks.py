@@ -1,6 +1,7 @@
-"""Finds the two mistakes with networks after which ``project up`` would start services that miss each other.
+"""Finds the mistakes with networks after which ``project up`` would start services that miss each other.
 
 - A network in the Compose file is still a bridge, although its services run on different hosts.
+- Compose has kept a bridge, although the Compose file now gives that network tulle's driver.
 - Compose has connected containers to a changed network without their service names.
 """
 
@@ -11,7 +12,8 @@ import msgspec
 from tulle.cli.project import docker
 from tulle.errors import UserError
 from tulle.resources.containers.placement import Plan
-from tulle.resources.labels import PROJECT, SERVICE
+from tulle.resources.labels import SERVICE
+from tulle.runtimes.docker.plugin.driver_names import DRIVER
 from tulle.text import some_of
 
 _BRIDGE = "", "bridge"
@@ -55,7 +57,7 @@ def check_bridges(project: docker.Project, plan: Plan, starting: Sequence[str]) 
 
 def _needs(project: docker.Project, service: str, other: str) -> bool:
     dependency = project.services[service].depends_on.get(other)
-    return dependency is not None and not dependency.is_job
+    return dependency is not None and dependency.required and not dependency.is_job
 
 
 def _separated(
@@ -80,13 +82,21 @@ def _separated(
                 yield service, other, min(shared)
 
 
-def without_service_name(project: docker.Project, services: Sequence[str]) -> list[docker.Container]:
-    """The containers of these services that lack their service's name on one of its networks.
+def kept_bridges(project: docker.Project, services: Sequence[str]) -> list[str]:
+    """The names of these services' networks that are bridges, but have tulle's driver in the Compose file.
+
+    Compose 2.26 silently uses an existing network, whatever has changed in its definition.
+    """
+    used = {key for service in services for key in project.services[service].networks}
+    names = [each.name for key, each in project.networks.items() if key in used and each.driver == DRIVER]
+    return [each.name for each in docker.inspect("network", names, _Network) if each.driver == "bridge"]
+
+
+def without_service_name(project: docker.Project, services: Sequence[str]) -> set[str]:
+    """Those of the services with a container that lacks the service's name on one of its networks.
 
     When Compose 5 recreates a changed network, it reconnects the existing containers without their aliases.
     """
-    filters = f"--filter=label={PROJECT}={project.name}", "--filter=label=com.docker.compose.oneoff=False"
-    container_ids = docker.run("docker", "ps", "-aq", *filters).stdout.split()
 
     def lacks_name(container: _Connected) -> bool:
         service, endpoints = container.label(SERVICE), container.network_settings.networks or {}
@@ -94,5 +104,5 @@ def without_service_name(project: docker.Project, services: Sequence[str]) -> li
         names = {project.networks[key].name for key in keys}
         return any(service not in (endpoints[name].aliases or ()) for name in names & endpoints.keys())
 
-    containers = docker.inspect("container", container_ids, _Connected)
-    return [each for each in containers if each.label(SERVICE) in services and lacks_name(each)]
+    found = docker.containers_of(project.name, _Connected)
+    return {each.label(SERVICE) for each in found if each.label(SERVICE) in services and lacks_name(each)}

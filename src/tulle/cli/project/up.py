@@ -4,7 +4,7 @@ import os
 import shlex
 import subprocess
 import sys
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
@@ -107,17 +107,19 @@ class Arguments(NamedTuple):
         kept = self.without(*_RECREATING, "--wait", "--wait-timeout", "--no-start")
         return kept._replace(options=[*kept.options, ("--force-recreate",), ("--no-start",)]).up(services)
 
-    def commands(self, services: Sequence[str]) -> list[list[str]]:
+    def commands(self, services: Sequence[str], waiting: Collection[str] = ()) -> list[list[str]]:
         """The Compose commands that bring these services up, in their order.
 
         Compose applies ``--force-recreate`` to the services on its command line, but not to their
         dependencies. ``up`` must list those too, so the services of the user are then recreated separately.
+        The ``waiting`` services are left to ``up``, because Compose cannot create them separately.
         """
         recreating = {option for option in self.options if option[0] in _RECREATING}
         forced = [name for name in services if name in self.services or not self.services]
         if recreating != {("--force-recreate",)} or len(forced) == len(services):
             return [self.up(services)] if services else []
         start = self.without("--force-recreate").up(services)
+        forced = [name for name in forced if name not in waiting]
         return [self.recreate(forced), start] if forced else [start]
 
 
@@ -168,7 +170,7 @@ def up(session: Session, dry_run: bool, as_json: bool, words: tuple[str, ...]) -
     here = [each.service for each in plan.services if each.is_here and each.service not in scaled_to_zero]
     if warnings := networks.check_bridges(project, whole_plan, here):
         plan = msgspec.structs.replace(plan, warnings=[*plan.warnings, *warnings])
-    commands = arguments.commands(here)
+    commands = arguments.commands(here, _waiting_sidecars(project, here) if arguments.services else ())
     with text_output(as_json):
         _show(plan, scaled_to_zero, commands, dry_run)
         _explain_left_out(project.name, plan, arguments.services)
@@ -176,8 +178,14 @@ def up(session: Session, dry_run: bool, as_json: bool, words: tuple[str, ...]) -
     removed = [replica.name for replica in plan.remove]  # a dry run reports what it would remove
     if not dry_run:
         status = _run(commands, as_json)
+        if not status and (bridges := networks.kept_bridges(project, here)):
+            raise UserError(
+                f"Compose has kept the old bridge {some_of(bridges)}, so other hosts cannot reach its"
+                f" services; run `{shlex.join([*arguments.compose(), 'down'])}`, which deletes the"
+                " containers' files outside named volumes and bind mounts, and then this command again"
+            )
         if here and status >= 0 and (nameless := networks.without_service_name(project, here)):
-            status = _run(_renaming(arguments, here, nameless), as_json)
+            status = _run(_renaming(arguments, project, here, nameless), as_json)
         removed = _remove_replaced(session, body, selected) if plan.remove and not status else []
     if as_json:
         services = msgspec.to_builtins(plan.services)
@@ -193,23 +201,33 @@ def _run(commands: Sequence[Sequence[str]], as_json: bool) -> int:
     return 0
 
 
+def _waiting_sidecars(project: docker.Project, here: Sequence[str]) -> set[str]:
+    """The sidecars of the services that have no container yet. They get new containers with them."""
+    if not project.sidecars(here):
+        return set()
+    existing = {each.label(SERVICE) for each in docker.containers_of(project.name, docker.Container)}
+    return project.sidecars(set(here) - existing)
+
+
 def _renaming(
-    arguments: Arguments, here: Sequence[str], nameless: Sequence[docker.Container]
+    arguments: Arguments, project: docker.Project, here: Sequence[str], nameless: set[str]
 ) -> list[list[str]]:
     """The Compose commands that recreate the containers that have lost their service names.
 
     Raises UserError if that could delete data, or if the user has forbidden it.
     """
-    services = sorted({container.label(SERVICE) for container in nameless})
+    services = sorted(nameless)
     problem = f"Compose has left {some_of(services)} without service names on a changed network"
-    remedy = "run this command again with --force-recreate"
+    remedy = f"run this command again with `--force-recreate {shlex.join(services)}`"
     if ("--no-recreate",) in arguments.options:
         raise UserError(f"{problem}; {remedy} instead of --no-recreate")
-    for container in nameless:
-        if paths := container_files.possible_data(container):
-            raise UserError(
-                f"{problem}; {remedy}, which deletes the files of {container.shown} in {some_of(paths)}"
-            )
+    replaced = nameless | project.sidecars(nameless).intersection(here)  # Compose recreates sidecars too
+    if files := [
+        f"of {container.shown} in {some_of(paths)}"
+        for container in docker.containers_of(project.name, docker.Container)
+        if container.label(SERVICE) in replaced and (paths := container_files.possible_data(container))
+    ]:
+        raise UserError(f"{problem}; {remedy}, which deletes the files {', and '.join(files)}")
     note(f"{problem}, so the containers are recreated")
     return [arguments.recreate(services), arguments.without(*_RECREATING).up(here)]
 
