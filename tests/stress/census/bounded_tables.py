@@ -53,7 +53,10 @@ BOUNDED_PER_HOST = {
         "mesh.gossip.removed_records.RemovedRecords._known",
         "records container-record",
     ),
-    "4,096 short IDs": ("datapath.forwarding.Forwarding._last_trees",),
+    "4,096 short IDs": (
+        "datapath.forwarding.Forwarding._last_trees",
+        "node.short_id_moves.ShortIdMoves._owners",
+    ),
     "4,096 hosts (datapath/outages.py, node/host_states.py)": (
         "datapath.outages.Outages._given_up",
         "node.host_states.HostStates._failed_earlier",
