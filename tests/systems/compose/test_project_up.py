@@ -167,5 +167,6 @@ def test_a_project_whose_own_network_gets_the_driver_late(lab: Lab) -> None:
     first.docker("network", "create", *labels, "shop_old")
     networks = {name: {"driver": "tulle"} for name in ("back", "old")}
     shop.write(services | {"late": {"networks": ["old"]}}, networks=networks)
-    assert "has kept the old bridge shop_old" in shop.sh(first, "tulle project up late", False).stderr
+    assert "would keep the old bridge shop_old" in shop.sh(first, "tulle project up late", False).stderr
+    assert shop.running(first) == sorted(services)
     assert_healthy(first.host, second.host)

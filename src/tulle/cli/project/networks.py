@@ -1,7 +1,7 @@
 """Finds the mistakes with networks after which ``project up`` would start services that miss each other.
 
 - A network in the Compose file is still a bridge, although its services run on different hosts.
-- Compose has kept a bridge, although the Compose file now gives that network tulle's driver.
+- Compose would keep a bridge, although the Compose file now gives that network tulle's driver.
 - Compose has connected containers to a changed network without their service names.
 """
 
@@ -17,11 +17,13 @@ from tulle.runtimes.docker.plugin.driver_names import DRIVER
 from tulle.text import some_of
 
 _BRIDGE = "", "bridge"
+_HASH = "com.docker.compose.config-hash"
 
 
 class _Network(msgspec.Struct, frozen=True, rename="pascal"):
     name: str
     driver: str
+    labels: dict[str, str] | None = None
 
 
 class _Endpoint(msgspec.Struct, frozen=True, rename="pascal"):
@@ -83,13 +85,15 @@ def _separated(
 
 
 def kept_bridges(project: docker.Project, services: Sequence[str]) -> list[str]:
-    """The names of these services' networks that are bridges, but have tulle's driver in the Compose file.
+    """The names of these services' networks that have tulle's driver in the Compose file, but stay bridges.
 
-    Compose 2.26 silently uses an existing network, whatever has changed in its definition.
+    Compose notices a changed definition only by a hash, which it gives to networks since 2.31. It silently
+    uses a network without one.
     """
     used = {key for service in services for key in project.services[service].networks}
     names = [each.name for key, each in project.networks.items() if key in used and each.driver == DRIVER]
-    return [each.name for each in docker.inspect("network", names, _Network) if each.driver == "bridge"]
+    existing = docker.inspect("network", names, _Network)
+    return [each.name for each in existing if each.driver == "bridge" and _HASH not in (each.labels or {})]
 
 
 def without_service_name(project: docker.Project, services: Sequence[str]) -> set[str]:

@@ -168,6 +168,12 @@ def up(session: Session, dry_run: bool, as_json: bool, words: tuple[str, ...]) -
     plan = _only(selected, whole_plan)
     scaled_to_zero = [name for name in selected if project.services[name].is_scaled_to_zero]
     here = [each.service for each in plan.services if each.is_here and each.service not in scaled_to_zero]
+    if bridges := networks.kept_bridges(project, here):
+        raise UserError(
+            f"Compose would keep the old bridge {some_of(bridges)}, which other hosts cannot reach; first run"
+            f" `{shlex.join([*arguments.compose(), 'down'])}`, which deletes the containers' files outside"
+            " named volumes and bind mounts. Nothing was changed"
+        )
     if warnings := networks.check_bridges(project, whole_plan, here):
         plan = msgspec.structs.replace(plan, warnings=[*plan.warnings, *warnings])
     commands = arguments.commands(here, _waiting_sidecars(project, here) if arguments.services else ())
@@ -178,12 +184,6 @@ def up(session: Session, dry_run: bool, as_json: bool, words: tuple[str, ...]) -
     removed = [replica.name for replica in plan.remove]  # a dry run reports what it would remove
     if not dry_run:
         status = _run(commands, as_json)
-        if not status and (bridges := networks.kept_bridges(project, here)):
-            raise UserError(
-                f"Compose has kept the old bridge {some_of(bridges)}, so other hosts cannot reach its"
-                f" services; run `{shlex.join([*arguments.compose(), 'down'])}`, which deletes the"
-                " containers' files outside named volumes and bind mounts, and then this command again"
-            )
         if here and status >= 0 and (nameless := networks.without_service_name(project, here)):
             status = _run(_renaming(arguments, project, here, nameless), as_json)
         removed = _remove_replaced(session, body, selected) if plan.remove and not status else []
