@@ -36,7 +36,7 @@ def test_a_copy_button_copies_the_commands_of_one_host(browser: Browser, site: P
         texts
     }""")
     assert "tulle host add root@192.0.2.7\ntulle host ls" in copied
-    assert "docker compose up -d web" in "\n".join(copied)
+    assert "tulle project up web" in "\n".join(copied)
     assert not [text for text in copied if "root@h" in text or "Started" in text]
 
 
