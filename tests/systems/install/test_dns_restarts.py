@@ -97,8 +97,11 @@ def test_no_name_is_denied_during_an_upgrade_or_a_hang(debian_packages: tuple[Pa
         assert clients.failures == 0
         assert lost_lookups(impatient) == lost, "the kernel answers for a name that was used before"
 
-        lookup = "ip netns exec impatient getent ahostsv4 far"
-        machine.sh(f"{lookup} && kill -STOP {service(machine, 'MainPID')} && {lookup}")
+        # After the reconnect, the other host announces its recent addresses for some seconds. The kernel
+        # does not answer with those until the daemon's next heartbeat, so the daemon may have to go on.
+        lookup, pid = "ip netns exec impatient getent ahostsv4 far", service(machine, "MainPID")
+        hang = f"{lookup}; kill -STOP {pid}; {lookup} || {{ kill -CONT {pid}; false; }}"
+        wait_until(lambda: machine.sh(hang).stdout, 60, "the kernel answers for a hung daemon")
         wait_until(lambda: service(machine, "NRestarts") == "1", 60, "systemd ends the daemon")
         clients.wait_for_answers()
 
