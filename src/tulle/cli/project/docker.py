@@ -47,7 +47,7 @@ def inspect[Found](kind: str, names: Sequence[str], shape: type[Found]) -> list[
 
 
 def containers_of[Found](project: str, shape: type[Found]) -> list[Found]:
-    """A project's containers on this host, running or not, except those of ``compose run``."""
+    """A project's containers on this host, running or not, except the containers of ``compose run``."""
     filters = f"--filter=label={PROJECT}={project}", "--filter=label=com.docker.compose.oneoff=False"
     return inspect("container", run("docker", "ps", "-aq", *filters).stdout.split(), shape)
 

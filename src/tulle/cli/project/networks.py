@@ -97,7 +97,7 @@ def kept_bridges(project: docker.Project, services: Sequence[str]) -> list[str]:
 
 
 def without_service_name(project: docker.Project, services: Sequence[str]) -> set[str]:
-    """Those of the services with a container that lacks the service's name on one of its networks.
+    """The services with a container that lacks the service's name on one of its networks.
 
     When Compose 5 recreates a changed network, it reconnects the existing containers without their aliases.
     """

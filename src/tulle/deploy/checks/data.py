@@ -100,7 +100,7 @@ def _shared_with_other_hosts(host: RunningHost, elsewhere: Sequence[ContainerRec
 
 
 def _with_mounts(host: RunningHost, stored: Sequence[ContainerInfo]) -> list[ContainerInfo]:
-    """Those of the containers to which claims apply, read from their engines: 0.16 stores only the mounts
+    """The containers to which claims apply, read from their engines: 0.16 stores only the mounts
     that a Compose service writes to."""
     of_docker = [each for each in stored if each.runtime is Runtime.DOCKER]
     of_podman = [each for each in stored if each.runtime is Runtime.PODMAN]

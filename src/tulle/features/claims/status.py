@@ -114,7 +114,8 @@ class ClaimStatus:
         """
         with_data = {claim.host for claim in obstacle.claims} - {self._ledger.me}
         all_records = self._channel.of_project(project, with_created=True)
-        records = [*self._channel.of_project(project), *(one for one in all_records if one.host in with_data)]
+        beside_data = (record for record in all_records if record.host in with_data)
+        records = [*self._channel.of_project(project), *beside_data]
         services = {record.service for record in records if not record.is_one_off}
         return bool(services) and local.service not in services
 

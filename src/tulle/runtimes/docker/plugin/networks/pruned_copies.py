@@ -52,7 +52,7 @@ class PrunedCopies:
         await self.restore({name for container in containers for name in container.networks})
 
     async def restore(self, names: set[str]) -> None:
-        """Restore those of a container's networks that were just pruned, in the cluster and the engine."""
+        """Restore a container's networks that were just pruned, in the cluster and the engine."""
         for name in names & self.by_name.keys():
             network, listed = self.by_name[name].network, await inspect_network(self._engine, name)
             record = self._records.find(listed.id) if listed is not None else None
