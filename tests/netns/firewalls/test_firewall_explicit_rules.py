@@ -76,7 +76,8 @@ def test_blocking_rules_of_nftables(host: Namespace, run: Run) -> None:
         "ip saddr @banned drop": PEER,
         "ip saddr != @banned drop": "",
         "ip6 saddr 2001:db8::/33 drop": PEER_6,
-        "ip saddr . tcp dport { 192.0.2.9 . 6783 } drop": "",
+        "ip saddr . tcp dport { 192.0.2.7 . 6783 } drop": PEER,
+        "ip saddr . tcp dport { 192.0.2.7 . 22, 192.0.2.9 . 6783 } drop": "",
         'iifname { "eth0", "eth1" } meta l4proto { tcp, udp } reject; iif != lo ip protocol tcp drop': "",
         "iifname vmap { eth0 : drop, eth1 : accept, eth2 : drop }": "",
     }.items():

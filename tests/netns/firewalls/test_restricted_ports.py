@@ -22,6 +22,10 @@ Publish = Callable[[str], Sequence[Restriction]]
 OFFICE, PORT = BANNED, "-A INPUT -p tcp --dport 8080"
 PORTS = {Port("tcp", number): frozenset({Backend(BACKEND, 80)}) for number in (8080, 8081)}
 SET = f"nft 'table inet admin {{ set office {{ type ipv4_addr; elements = {{ {OFFICE} }}; }}; }}'; "
+PAIRS = (
+    "nft 'table inet admin { set pairs { type ipv4_addr . inet_service;"
+    f" elements = {{ {OFFICE} . 8080 }}; }}; }}'; "
+)
 
 
 def nft(rules: str) -> str:
@@ -39,6 +43,9 @@ CLOSED = {
     "interface": nft('iifname "wi*" tcp dport 8080 drop'),
     "address": nft(f"ip daddr {HERE} tcp dport 8080 drop"),
     "set_of_addresses": SET + nft("ip daddr != @office tcp dport 8080 drop"),
+    **both("either_port", "-A INPUT -p tcp -m multiport --ports 22,8080 -j DROP"),
+    "concatenation": nft("meta l4proto . th dport { tcp . 8080, udp . 8081 } drop"),
+    "concatenated_map": nft("iifname . tcp dport vmap { wire . 8080 : drop, wire . 8081 : accept }"),
     "list_of_interfaces": nft("policy drop; iifname tailscale0 tcp dport 8080 accept"),
     "list_for_ipv6": nft("policy drop; ip6 saddr 2001:db8::/32 tcp dport 8080 accept"),
 }
@@ -46,6 +53,10 @@ LISTS = {
     **both("policy", "-P INPUT DROP", f"{PORT} -s {OFFICE} -j ACCEPT"),
     "trusted_source": nft(f"ip saddr {OFFICE} accept; tcp dport 8080 drop"),
     "negated": nft(f"ip saddr != {{ {OFFICE}, 198.51.100.0/24 }} tcp dport 8080 drop"),
+    "pairs": nft(f"policy drop; ip saddr . tcp dport {{ {OFFICE} . 8080, {OUTSIDE} . 22 }} accept"),
+    "pairs_of_ranges": nft(
+        f"policy drop; ip saddr . tcp dport {{ {OFFICE}-192.168.7.9 . 8000-8080 }} accept"
+    ),
     "returning_chain": iptables("-N f", f"-A f -s {OFFICE} -j RETURN", "-A f -j DROP", f"{PORT} -j f"),
     "exception": nft(
         f"ip saddr {OUTSIDE} tcp dport 8080 drop; ip saddr 192.168.7.0/24 tcp dport 8080 accept; reject"
@@ -60,6 +71,9 @@ OPEN = {
     "other_address": nft("ip daddr 198.51.100.1 tcp dport 8080 drop"),
     "ban": nft(f"policy drop; ip saddr {OFFICE} tcp dport 8080 drop"),
     "banned_set": SET + nft("tcp dport 8080 ip saddr @office reject"),
+    "banned_pairs": PAIRS + nft("ip saddr . tcp dport @pairs drop"),
+    "allowed_services": nft("policy drop; meta l4proto . th dport { tcp . 8080, udp . 53 } accept"),
+    "unknown_without_port": nft("meta mark 7 drop; fib daddr type broadcast drop"),
     "fail2ban": iptables("-N f2b", f"-A f2b -s {OFFICE} -j REJECT", "-A f2b -j RETURN", f"{PORT} -j f2b"),
     **both("limit", f"{PORT} -m limit --limit 25/minute --limit-burst 100 -j ACCEPT", f"{PORT} -j DROP"),
     **both("banned_range", f"{PORT} -m iprange --src-range 198.51.100.1-198.51.100.9 -j DROP"),
@@ -125,13 +139,36 @@ def test_other_rules_leave_it_open(boxes: Boxes, publish: Publish, name: str) ->
     [
         "policy drop; ip saddr @office tcp dport 8080 accept",
         "ip saddr != @office tcp dport 8080 drop",
+        "policy drop; ip saddr . tcp dport @pairs accept",
         "policy drop; meta mark 7 tcp dport 8080 accept",
         "ip daddr @office tcp dport 8080 accept; tcp dport 8080 drop",
         "ip daddr @office accept; tcp dport 8080 drop",
     ],
 )
 def test_a_list_that_cannot_be_copied_fails_closed(boxes: Boxes, publish: Publish, rules: str) -> None:
-    assert publish(SET + nft(rules))[0].is_incomplete
+    assert publish(SET + PAIRS + nft(rules))[0].is_incomplete
+    assert served(boxes) == []
+
+
+UNKNOWN_DENIES = {
+    "fib": nft("fib daddr type local tcp dport 8080 drop"),
+    "ether_type": nft("meta protocol ip tcp dport 8080 reject"),
+    "jump": nft("meta mark != 7 jump { tcp dport 8080 drop; }"),
+    "negated_pairs": PAIRS + nft("tcp dport 8080 ip saddr . tcp dport != @pairs drop"),
+    **both("address_type", f"{PORT} -m addrtype --dst-type LOCAL -j DROP"),
+    **both("source_port", f"{PORT} --sport 1024:65535 -j DROP"),
+}
+
+
+@pytest.mark.parametrize("name", UNKNOWN_DENIES)
+def test_a_deny_that_cannot_be_evaluated_fails_closed(boxes: Boxes, publish: Publish, name: str) -> None:
+    assert publish(UNKNOWN_DENIES[name])[0].is_incomplete
+    assert served(boxes, 8081) == [OUTSIDE, OFFICE]
+    assert served(boxes) == []
+
+
+def test_an_unknown_exception_does_not_hide_a_deny(boxes: Boxes, publish: Publish) -> None:
+    publish(nft("jump { meta mark 7 return; tcp dport 8080 drop; }"))
     assert served(boxes) == []
 
 

@@ -40,6 +40,8 @@ class Field(StrEnum):
     """A condition that selects neither clients nor services, such as a rate limit or "for this host"."""
     RATE = "rate"
     """A limit on packets or connections. It is unknown whether it matches below or above the limit."""
+    CLIENT_LIST = "client list"
+    """The client is in a list that tulle does not read, such as an ipset."""
     OTHER = "other"  # a condition that is not understood
 
 
@@ -124,8 +126,6 @@ class Condition(NamedTuple):
 
 UNKNOWN, UNSELECTIVE = Condition(Field.OTHER), Condition(Field.UNSELECTIVE)
 RATE_LIMIT = Condition(Field.RATE)
-NOT_IN_IPSET = Condition(Field.OTHER, negated=True)
-"""`! --match-set` or `! --src-range`: the client is not in a list that tulle does not read."""
 REVERSE_PATHS = Field.REVERSE_PATH, Field.REVERSE_PATH_BY_MARK
 
 
@@ -154,7 +154,7 @@ class ForeignRule(NamedTuple):
     ``target``: the chain of a jump or goto. ``handle``: identifies the rule, by its nftables handle or, in
     legacy iptables, by its text.
 
-    A verdict map becomes several rules with the same handle.
+    A verdict map or a concatenation becomes several rules with the same handle.
     """
 
     conditions: tuple[Condition, ...]

@@ -11,7 +11,6 @@ from collections.abc import Collection, Iterator, Sequence
 from ipaddress import ip_network
 
 from tulle.host.firewall.foreign.foreign_rules import (
-    NOT_IN_IPSET,
     RATE_LIMIT,
     UNKNOWN,
     Condition,
@@ -99,7 +98,7 @@ def _condition(option: str, arguments: Sequence[str], negated: bool) -> Conditio
         return Condition(_NAMED[option], (argument.replace("+", "*"),), negated)
     if option in _ADDRESSES:
         return Condition(_ADDRESSES[option], (addresses(ip_network(argument)),), negated)
-    if option in ("--dport", "--dports"):
+    if option in ("--dport", "--dports", "--ports"):  # as in ``xt_matches``
         spans = [span.split(":") for span in argument.split(",")]
         return Condition(Field.PORT, tuple(range(int(span[0]), int(span[-1]) + 1) for span in spans), negated)
     if option in ("--state", "--ctstate") and "NAT" not in argument:  # SNAT and DNAT cannot be evaluated
@@ -111,8 +110,8 @@ def _condition(option: str, arguments: Sequence[str], negated: bool) -> Conditio
     if option == "--mark":
         value, _, mask = argument.partition("/")
         return Condition(Field.MARK, (Mark(int(value, 0), int(mask or _WHOLE_MARK, 0)),), negated)
-    if option in ("--match-set", "--src-range") and negated:
-        return NOT_IN_IPSET  # it cannot be evaluated either, but ``port_rules`` recognizes it
+    if option in ("--match-set", "--src-range"):
+        return Condition(Field.CLIENT_LIST, negated=negated)
     return UNKNOWN
 
 

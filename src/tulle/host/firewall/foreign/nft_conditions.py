@@ -7,6 +7,8 @@ becomes ``UNKNOWN``; a test that selects neither clients nor services becomes ``
 
 For example, `ip saddr 10.0.0.0/12` is ``payload`` (4 bytes at offset 12), ``bitwise`` (255.240.0.0) and
 ``cmp`` (10.0.0.0). It becomes a condition on ``Field.SOURCE``, whose value is the range of these addresses.
+
+Several loads before one test make a *concatenation*, as in `ip saddr . tcp dport { 192.0.2.9 . 80 }`.
 """
 
 import sys
@@ -45,6 +47,7 @@ from tulle.host.nftables.nfnetlink import FAMILIES, RULE_CHAIN, Attributes, NftS
 
 # The numbers of netlink attributes and of their values, by the kind of expression.
 _LOAD_REGISTER, _KEY = 1, 2  # of ``meta`` and ``ct``, which set a value instead if they have no load register
+_FIRST_WORD = 8  # the registers 1 to 4 have 16 bytes each. From this number on, they are counted in 4 bytes
 _PAYLOAD_HEADER, _PAYLOAD_OFFSET, _PAYLOAD_LENGTH = 2, 3, 4
 _NETWORK, _TRANSPORT = 1, 2  # the values of ``_PAYLOAD_HEADER``
 _OPERATOR, _OPERAND, _RANGE_END = 2, 3, 4  # of ``cmp`` and ``range``; a range starts at its operand
@@ -52,7 +55,7 @@ _EQUAL, _NOT_EQUAL, _LESS, _AT_MOST, _GREATER, _AT_LEAST = range(6)  # the value
 _BITWISE_MASK, _BITWISE_XOR = 4, 5
 _LOOKUP_SET, _LOOKUP_RESULT, _LOOKUP_INVERTED = 1, 3, 5  # only a lookup in a map has a result register
 _VERDICT_REGISTER = 0  # a value of ``_LOOKUP_RESULT``
-_ELEMENT_DATA, _ELEMENT_FLAGS = 2, 3  # of a member of a set or map
+_ELEMENT_DATA, _ELEMENT_FLAGS, _ELEMENT_KEY_END = 2, 3, 10  # of a member of a set or map
 _INTERVAL_END, _CATCH_ALL = 1, 2  # the values of ``_ELEMENT_FLAGS``
 _OBJECT_TYPE, _COUNTER_OBJECT = 1, 1  # an attribute of ``objref``, and its value for a named counter
 _LIMIT_FLAGS, _LIMIT_OVER = 5, 1  # an attribute of ``limit``, and its value for `limit rate over`
@@ -76,13 +79,18 @@ _INDEX_SIZE = 4  # of an interface index; tells `iif` from `iifname`
 class _Loaded(NamedTuple):
     """The field that a register holds. ``size``: the field's whole length in bytes, where it matters.
 
-    ``mask``: what a ``bitwise`` expression has ANDed it with since; empty if none has.
+    ``mask``: what a ``bitwise`` expression has ANDed it with since; empty if none has. ``offset``: where the
+    field begins in the registers, and so in the keys of a concatenation.
     """
 
     field: Field
     size: int = 0
     mask: bytes = b""
+    offset: int = 0
 
+
+_Entry = tuple[tuple[Condition, ...], bytes]
+"""A member of a set or map: the conditions that match its key, and its data."""
 
 _OTHER = _Loaded(Field.OTHER)
 # The fields that ``meta`` and ``ct`` load, by the number of their key.
@@ -129,29 +137,41 @@ class Decoder(NamedTuple):
         ]
 
     def decode(self, rule: Rule) -> list[ForeignRule]:
-        """One rule, or one for each entry of its verdict map."""
+        """One rule, or one for each member of its verdict map or concatenation."""
         build = partial(ForeignRule, comment=rule.comment, handle=str(number_of(rule.handle)))
         conditions: list[Condition] = []
-        loaded = _OTHER  # what the next test examines
+        alternatives: list[tuple[Condition, ...]] = [()]  # the packet must also meet one of these
+        loads = [_OTHER]  # what the next test examines
         begins_test = True  # nothing was loaded since the last test, so the next load begins a new one
         for kind, data in rule.expressions:
             attrs = dict(attributes(data))
             if _is_action(kind, attrs):
                 continue
+            loaded = loads[0] if len(loads) == 1 else _OTHER
+            # Only a rule's first concatenation is expanded, so that the rules cannot multiply.
+            is_expanded = kind == "lookup" and alternatives == [()] and _is_expandable(loads, attrs)
             if kind in _LOADS:
                 is_ipv6 = self.family == FAMILIES["ip6"] or _IS_IPV6 in conditions
-                # A second load before the test makes a concatenation, which is not understood.
-                loaded = _load(kind, attrs, is_ipv6) if begins_test else _OTHER
+                new = _load(kind, attrs, is_ipv6)._replace(offset=_register_offset(attrs))
+                loads = [new] if begins_test else [*loads, new]
             elif kind == "bitwise":
                 mask, xor = (value_of(attrs.get(key, b"")) for key in (_BITWISE_MASK, _BITWISE_XOR))
                 is_plain_and = mask and not any(xor)
-                loaded = loaded._replace(mask=mask) if is_plain_and else _OTHER
+                loads[-1] = loads[-1]._replace(
+                    mask=mask, field=loads[-1].field if is_plain_and else Field.OTHER
+                )
             elif kind == "lookup" and number_of(attrs.get(_LOOKUP_RESULT, b"")) == _VERDICT_REGISTER:
                 # A verdict map, such as `tcp dport vmap { 22 : accept, 23 : drop }`, ends the rule. Each
                 # entry becomes a rule with the conditions so far, the test for its key, and its verdict.
-                entries = _entries(loaded, self._members(attrs))
+                if alternatives != [()]:
+                    conditions.append(UNKNOWN)
+                entries = (
+                    self._tuples(loads, attrs) if is_expanded else _entries(loaded, self._members(attrs))
+                )
                 rules = [build((*conditions, *key_test), *verdict_of(value)) for key_test, value in entries]
                 return rules or [build((UNKNOWN,), Verdict.NONE)]
+            elif is_expanded:
+                alternatives = [key_test for key_test, _ in self._tuples(loads, attrs)] or [(UNKNOWN,)]
             elif kind == "lookup":
                 conditions.append(self._lookup(loaded, attrs))
             elif kind in ("cmp", "range"):
@@ -160,13 +180,34 @@ class Decoder(NamedTuple):
                 name, revision = text_of(attrs[XT_NAME]), number_of(attrs[XT_REVISION])
                 conditions += xt_matches.conditions(name, revision, attrs[XT_INFO])
             else:
-                loaded = _OTHER
+                loads = [_OTHER]
                 conditions.append(_limit_or_unknown(kind, attrs))
             begins_test = kind not in (*_LOADS, "bitwise")
-        return [build(tuple(conditions), *rule.verdict())]
+        return [build((*conditions, *alternative), *rule.verdict()) for alternative in alternatives]
 
     def _members(self, lookup: Attributes) -> list[bytes]:
         return self.kernel.members(self.family, self.table, text_of(lookup[_LOOKUP_SET]))
+
+    def _tuples(self, loads: Sequence[_Loaded], lookup: Attributes) -> list[_Entry]:
+        """The members of a concatenation's set or map, each with a condition for every field.
+
+        The sources in a named set are not listed, because it may be a huge ban list. The members that differ
+        only in their source then become one. The catch-all member `*` has no condition, and comes last.
+        """
+        is_named = not text_of(lookup[_LOOKUP_SET]).startswith(_ANONYMOUS)
+        ends = [*(each.offset for each in loads[1:]), None]
+
+        def key_test(member: bytes) -> Iterator[Condition]:
+            first = key_of(member)
+            last = value_of(part_of(member, _ELEMENT_KEY_END)) or first
+            for loaded, end in zip(loads, ends, strict=True) if first else ():
+                if is_named and loaded.field is Field.SOURCE:
+                    yield Condition(Field.CLIENT_LIST)
+                else:
+                    yield _interval(loaded, first[loaded.offset : end], last[loaded.offset : end])
+
+        found = ((tuple(key_test(each)), part_of(each, _ELEMENT_DATA)) for each in self._members(lookup))
+        return sorted(dict.fromkeys(found), key=lambda entry: not entry[0])
 
     def _lookup(self, loaded: _Loaded, attrs: Attributes) -> Condition:
         """The condition for a lookup in a set, such as `tcp dport { 80, 443 }` or `ip saddr @banned`."""
@@ -194,6 +235,17 @@ def _is_action(kind: str, attrs: Attributes) -> bool:
     if kind == "objref":
         return number_of(attrs.get(_OBJECT_TYPE, b"")) == _COUNTER_OBJECT
     return kind in _ACTIONS or (kind == "dynset" and _DYNSET_STATEMENTS.isdisjoint(attrs))
+
+
+def _is_expandable(loads: Sequence[_Loaded], lookup: Attributes) -> bool:
+    """Whether a lookup tests a concatenation with the destination port, and is not negated."""
+    has_port = any(each.field is Field.PORT for each in loads)
+    return len(loads) > 1 and has_port and number_of(lookup.get(_LOOKUP_INVERTED, b"")) != 1
+
+
+def _register_offset(load: Attributes) -> int:
+    register = number_of(load.get(_LOAD_REGISTER, b""))
+    return (register - _FIRST_WORD) * 4 if register >= _FIRST_WORD else (register - 1) * 16
 
 
 def _limit_or_unknown(kind: str, attrs: Attributes) -> Condition:
@@ -274,8 +326,16 @@ def _equality(loaded: _Loaded, operand: bytes, negated: bool = False) -> Conditi
     return Condition(field, (value,), negated)
 
 
-def _entries(loaded: _Loaded, members: Sequence[bytes]) -> Iterator[tuple[tuple[Condition, ...], bytes]]:
-    """Decode the members of a set or map. For each, yield the conditions that match its key, and its data.
+def _interval(loaded: _Loaded, first: bytes, last: bytes) -> Condition:
+    """The condition for one field of a concatenation's member, which is padded to a multiple of 4 bytes."""
+    if loaded.field not in _NUMERIC:
+        return _equality(loaded, first) if first == last else UNKNOWN
+    start, end = (int.from_bytes(bound[: loaded.size]) for bound in (first, last))
+    return UNKNOWN if loaded.mask else Condition(loaded.field, (range(start, end + 1),))
+
+
+def _entries(loaded: _Loaded, members: Sequence[bytes]) -> Iterator[_Entry]:
+    """Decode the members of a set or map whose key is one field.
 
     A member has one condition. The catch-all member `*` has none, and comes last. In a set of intervals, the
     kernel stores each interval as two members: its start, and the first value after its end.

@@ -14,6 +14,8 @@ A default deny alone never restricts a port, because publishing the port is the 
 are ignored, and so are *bans*, which drop certain sources. A ban applies only if the port is restricted
 anyway and the ban names it, as in `ufw deny from ADDRESS to any port 8080`.
 
+A condition that tulle cannot evaluate fails closed: its rule admits nobody, but can still deny the port.
+
 Rules compare only a few ranges of ports and addresses, and a few interface names. The bounds of these ranges
 cut all ports and addresses into *segments*, within which all packets have the same fate. So it is enough to
 evaluate one sample packet for each segment. A sample ``Packet`` has only some fields, so ``matches`` returns
@@ -30,7 +32,6 @@ from typing import NamedTuple
 
 from tulle.host.firewall.foreign.foreign_rules import (
     FAMILIES_OF,
-    NOT_IN_IPSET,
     UNLISTED,
     BaseChain,
     Condition,
@@ -73,8 +74,8 @@ class Restriction(NamedTuple):
     The first entry of ``admitted`` that matches a packet's interface and destination applies. The last entry
     matches every packet.
 
-    ``is_incomplete``: a rule admits further clients by a condition that tulle cannot express, such as a named
-    set. The ports stay closed to these clients.
+    ``is_incomplete``: the chains may admit further clients by a condition that tulle cannot evaluate or
+    express, such as a named set. The ports stay closed to these clients.
     """
 
     ports: PortRange
@@ -148,7 +149,7 @@ class _Sources:
         self.unlisted = 1 << unlisted_segment
 
     def selected(self, condition: Condition) -> int:
-        """The set of the sources that meet a condition. A named set counts as empty."""
+        """The set of the sources that meet a condition. A list that tulle does not read counts as empty."""
         mask = 0
         for span in _of_version(condition, self._version):
             first, end = bisect_left(self._starts, span.start), bisect_left(self._starts, span.stop)
@@ -173,9 +174,10 @@ class _Outcome(NamedTuple):
     deny.
     """
 
-    accepted: int
-    returned: int  # leaves the chain without a verdict
-    denied: int  # dropped by a rule that names the port, or after a jump that names it
+    accepted: int = 0
+    returned: int = 0  # leaves the chain without a verdict
+    denied: int = 0  # dropped by a rule that names the port, or after a jump that names it
+    doubted: int = 0  # the part of ``denied`` that depends on a condition which cannot be evaluated
 
 
 class _Visit(NamedTuple):
@@ -204,10 +206,10 @@ class _InputChain:
 
         def walk(chain: str, pending: int, jump_names_port: bool) -> _Outcome:
             """Evaluate one chain for the sources in ``pending``, which have no verdict yet."""
-            accepted = returned = denied = 0
+            accepted = returned = denied = doubted = 0
             for rule in self._rules.get(chain, ()):
                 names_port = jump_names_port or _names_port(rule, packet)
-                matched, is_certain = _match(rule, packet, sources, names_port)
+                matched, unknown = _match(rule, packet, sources)
                 matched &= pending
                 if not matched:
                     continue
@@ -222,23 +224,25 @@ class _InputChain:
                 handled = matched  # the sources that do not simply continue with the next rule
                 if _looks_up_destination(rule):  # the set may lack this address, so only its drops apply
                     handled &= ~(result.accepted | result.returned)
-                    result = _Outcome(accepted=0, returned=0, denied=result.denied)
-                if not is_certain:  # the rule may not match, so ignore its drops, but keep its accepts
-                    handled = result.accepted | result.returned
-                    result = result._replace(denied=0)
+                    result = result._replace(accepted=0, returned=0)
+                if unknown:
+                    result, handled = _despite(
+                        unknown, result, rule.verdict is Verdict.RETURN and not names_port
+                    )
                 accepted |= result.accepted
                 denied |= result.denied
+                doubted |= result.doubted
                 pending &= ~handled
                 if rule.verdict is Verdict.JUMP:  # what the called chain returns continues in this chain
                     pending |= result.returned
                 else:  # a return or a goto
                     returned |= result.returned
-            return _Outcome(accepted, returned | pending, denied)
+            return _Outcome(accepted, returned | pending, denied, doubted)
 
-        accepted, returned, denied = walk(self._base.name, sources.all, jump_names_port=False)
+        accepted, returned, denied, doubted = walk(self._base.name, sources.all, jump_names_port=False)
         if not self._base.has_drop_policy:
             accepted |= returned
-        return _Outcome(accepted, returned=0, denied=denied)
+        return _Outcome(accepted & ~denied, 0, denied, doubted)
 
     def has_inexpressible_clients(self, packet: Packet) -> bool:
         """Whether the chain may accept this packet by a condition that a ``Restriction`` cannot express."""
@@ -278,31 +282,35 @@ class _InputChain:
                     yield clients
 
 
-def _match(rule: ForeignRule, packet: Packet, sources: _Sources, names_port: bool) -> tuple[int, bool]:
-    """Return the sources that a rule may match, and whether it certainly matches them.
+def _match(rule: ForeignRule, packet: Packet, sources: _Sources) -> tuple[int, set[Field]]:
+    """Return the sources that a rule may match, and the fields of its conditions that cannot be evaluated.
 
-    ``names_port``: the rule, or a jump to it, names the port. Conditions that cannot be evaluated are treated
-    as follows:
-
-    - A named set of sources or an ipset counts as empty, so that an unknown allowlist admits no client. A
-      lookup of the destination in a named set counts as true, and the caller ignores what the rule accepts.
-    - An unselective condition, such as a rate limit, makes the match uncertain.
-    - Any other condition counts as false. The exception is a return without ``names_port``, whose match is
-      uncertain: its condition usually means "for this host", as in the chain ufw-not-local.
+    A named set or another list of clients counts as empty. ``outcome`` handles a named set of destinations.
     """
-    matched, is_certain = sources.all, True
+    matched, unknown = sources.all, set[Field]()
     for condition in rule.conditions:
-        if condition.field is Field.SOURCE:
+        if condition.field in (Field.SOURCE, Field.CLIENT_LIST):
             matched &= sources.selected(condition)
-        elif condition.lookup is not None or condition == NOT_IN_IPSET:
+        elif condition.lookup is not None:
             continue
         elif (matches := condition.matches(packet)) is False:
-            return 0, True
+            return 0, set()
         elif matches is None:
-            if condition.field not in _UNSELECTIVE and (names_port or rule.verdict is not Verdict.RETURN):
-                return 0, True
-            is_certain = False
-    return matched, is_certain
+            unknown.add(condition.field)
+    return matched, unknown
+
+
+def _despite(unknown: set[Field], result: _Outcome, is_general_return: bool) -> tuple[_Outcome, int]:
+    """What applies of a rule's result, although its conditions on the ``unknown`` fields may be false. Also
+    returns the sources that do not continue with the next rule.
+
+    ``is_general_return``: the rule is a return that does not name the port. Its condition usually means "for
+    this host", as in the chain ufw-not-local. So the sources return, but must also pass the later denies.
+    """
+    denied = 0 if Field.RATE in unknown else result.denied
+    if unknown.issubset(_UNSELECTIVE):
+        return result._replace(denied=denied, doubted=denied), result.accepted | result.returned | denied
+    return _Outcome(0, result.returned if is_general_return else 0, denied, denied), denied
 
 
 def _restriction(chains: Sequence[_InputChain], ports: PortRange, version: int) -> Restriction | None:
@@ -321,25 +329,27 @@ def _restriction(chains: Sequence[_InputChain], ports: PortRange, version: int) 
     chains = [chain for chain in chains if chain.table.family in FAMILIES_OF[packet[Field.FAMILY]]]
     rules = [rule for chain in chains for rule in chain.all_rules() if rule.matches(packet) is not False]
     sources = _Sources(rules, version)
-    restricting: dict[_InputChain, None] = {}  # an ordered set, which ``entry_for`` fills
+    restricting: dict[_InputChain, bool] = {}  # ``entry_for`` fills it; True if a deny is in doubt
 
     def entry_for(interface: str, destinations: range) -> Admitted:
         """Who is admitted here: the sources that pass each chain which refuses an unknown client."""
         arriving = {**packet, Field.INCOMING: interface, Field.DESTINATION: destinations}
         admitted = sources.all
         for chain in chains:
-            accepted, _, denied = chain.outcome(arriving, sources)
+            accepted, _, denied, doubted = chain.outcome(arriving, sources)
             # If the table has an allowlist for the port, any drop counts. Otherwise it must name the port.
             refused = ~accepted if chain.table.name in tables_with_allowlist else denied
             if sources.unlisted & refused:
-                restricting[chain] = None
+                restricting[chain] = restricting.get(chain, False) or bool(doubted)
                 admitted &= accepted
         return Admitted(interface, destinations, sources.spans(admitted))
 
     entries = _admitted_entries(rules, version, entry_for)
     if not restricting:
         return None
-    is_incomplete = any(chain.has_inexpressible_clients(packet) for chain in restricting)
+    is_incomplete = any(restricting.values()) or any(
+        chain.has_inexpressible_clients(packet) for chain in restricting
+    )
     names = tuple(chain.name for chain in restricting)
     return Restriction(ports, version, entries, names, is_incomplete)
 

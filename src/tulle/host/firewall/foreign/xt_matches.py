@@ -6,7 +6,6 @@ import struct
 from collections.abc import Iterator
 
 from tulle.host.firewall.foreign.foreign_rules import (
-    NOT_IN_IPSET,
     RATE_LIMIT,
     UNKNOWN,
     Condition,
@@ -22,7 +21,8 @@ _TCP, _UDP = struct.Struct("=4H4B"), struct.Struct("=4HB")
 _INVERTS_PORT, _INVERTS_FLAGS = 2, 4  # bits in their last byte
 _MARK = struct.Struct("=IIB")
 _MULTIPORT = struct.Struct("=BB15H15sB")
-_DESTINATION_PORTS = 1  # the direction of `-m multiport --dports`
+_SOURCE_PORTS = 0
+"""The direction of `-m multiport --sports`. `--ports` is read as `--dports`: source ports are random."""
 _CONNTRACK = struct.Struct("=146x3H")  # which fields are compared, which are inverted, and the state bits
 _ONLY_STATE = 1  # among the compared fields, the bit for the connection's state
 _STATE_ALIAS = 1 << 13  # a flag in the same word, which only says that the match was written as `-m state`
@@ -32,7 +32,7 @@ RATE_MATCHES = "limit", "hashlimit", "connlimit"
 _RECENT = struct.Struct("=IIB")  # seconds, hit count, action
 _RECENT_SET = 2  # the action `--set`
 _IPSET_FLAGS, _IPSET_INVERT = 3, 1  # the offset of the flags in ``xt_set_info``, and one of them
-_IPRANGE_FLAGS, _ONLY_NEGATED_SOURCE = 64, 0x11  # in ``xt_iprange_mtinfo``: an offset, and its value
+_IPRANGE_FLAGS, _IPRANGE_SOURCE, _IPRANGE_INVERT = 64, 1, 0x10  # likewise in ``xt_iprange_mtinfo``
 _RPFILTER_LOOSE, _RPFILTER_MARK, _RPFILTER_INVERT = 1, 2, 8  # flags in the first byte
 
 
@@ -63,10 +63,10 @@ def conditions(name: str, revision: int, info: bytes) -> Iterator[Condition]:
         yield reverse_path(is_valid=not info[0] & _RPFILTER_INVERT, uses_mark=bool(info[0] & _RPFILTER_MARK))
     elif name in RATE_MATCHES or (name == "recent" and _counts_connections(info)):
         yield RATE_LIMIT
-    elif name == "set" and revision > 0 and info[_IPSET_FLAGS] & _IPSET_INVERT:
-        yield NOT_IN_IPSET  # `! --match-set`; revision 0 has another layout
-    elif (name, revision) == ("iprange", 1) and info[_IPRANGE_FLAGS] == _ONLY_NEGATED_SOURCE:
-        yield NOT_IN_IPSET
+    elif name == "set" and revision > 0:  # revision 0 has another layout
+        yield Condition(Field.CLIENT_LIST, negated=bool(info[_IPSET_FLAGS] & _IPSET_INVERT))
+    elif (name, revision) == ("iprange", 1) and info[_IPRANGE_FLAGS] & ~_IPRANGE_INVERT == _IPRANGE_SOURCE:
+        yield Condition(Field.CLIENT_LIST, negated=bool(info[_IPRANGE_FLAGS] & _IPRANGE_INVERT))
     else:
         yield UNKNOWN
 
@@ -100,4 +100,4 @@ def _multiport(info: bytes) -> Condition:
     direction, count, *ports, begins_range, inverted = _MULTIPORT.unpack_from(info)
     # ``begins_range[i]`` is 1 if ports i and i + 1 are the ends of a range, and 0 for a single port.
     spans = tuple(range(ports[index], ports[index + begins_range[index]] + 1) for index in range(count))
-    return Condition(Field.PORT, spans, bool(inverted)) if direction == _DESTINATION_PORTS else UNKNOWN
+    return Condition(Field.PORT, spans, bool(inverted)) if direction != _SOURCE_PORTS else UNKNOWN
