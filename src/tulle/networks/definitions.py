@@ -17,7 +17,7 @@ from tulle.networks.network import IPV6_LABEL, OWN_LABELS, TRANSIENT, UNCONFIRME
 from tulle.networks.options import specifies_ipv6
 
 _COMPOSE = "com.docker.compose."
-_PROJECT, _HASH, _VERSION = (f"{_COMPOSE}{name}" for name in ("project", "config-hash", "version"))
+_PROJECT, CONFIG_HASH, _VERSION = (f"{_COMPOSE}{name}" for name in ("project", "config-hash", "version"))
 
 
 def compose_project(labels: Mapping[str, str] | None) -> str:
@@ -87,7 +87,7 @@ def compose_digest(network: Network) -> str | None:
     """The digest in a network's Compose label, if any. At each ``up``, Compose recreates a network whose
     digest in the local engine differs from the digest of the file.
     """
-    return network.labels.get(_HASH)
+    return network.labels.get(CONFIG_HASH)
 
 
 def differences(wanted: Network, existing: Network, subnet_is_chosen: bool) -> list[str]:

@@ -5,22 +5,22 @@
 - Compose has connected containers to a changed network without their service names.
 """
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 
 import msgspec
 
 from tulle.cli.project import docker
 from tulle.errors import UserError
+from tulle.networks.definitions import CONFIG_HASH
 from tulle.resources.containers.placement import Plan
 from tulle.resources.labels import SERVICE
 from tulle.runtimes.docker.plugin.driver_names import DRIVER
 from tulle.text import some_of
 
 _BRIDGE = "", "bridge"
-_HASH = "com.docker.compose.config-hash"
 
 
-class _Network(msgspec.Struct, frozen=True, rename="pascal"):
+class Network(msgspec.Struct, frozen=True, rename="pascal"):
     name: str
     driver: str
     labels: dict[str, str] | None = None
@@ -38,12 +38,20 @@ class _Connected(docker.Container, frozen=True, rename="pascal"):
     network_settings: _Settings = _Settings()
 
 
-def check_bridges(project: docker.Project, plan: Plan, starting: Sequence[str]) -> list[str]:
+def existing(project: docker.Project) -> dict[str, Network]:
+    """The project's networks that this host's engine has, by name."""
+    names = [each.name for each in project.networks.values()]
+    return {each.name: each for each in docker.inspect("network", names, Network)}
+
+
+def check_bridges(
+    project: docker.Project, found: Mapping[str, Network], plan: Plan, starting: Sequence[str]
+) -> list[str]:
     """Raise UserError if a ``starting`` service depends on a service on another host, and shares only bridges
     with it. Without ``depends_on``, the two may not need each other, so the result is a warning."""
     hosts = {each.service: each.hosts for each in plan.services if each.hosts and not each.is_here}
     warnings: dict[str, str] = {}  # one for each network
-    for service, other, key in _separated(project, starting, list(hosts)):
+    for service, other, key in _separated(project, found, starting, list(hosts)):
         remedy = "give it `driver: tulle` in the Compose file on all hosts"
         if project.networks[key].external:
             remedy = "replace it on all hosts with a network from `tulle network create`"
@@ -63,19 +71,15 @@ def _needs(project: docker.Project, service: str, other: str) -> bool:
 
 
 def _separated(
-    project: docker.Project, here: Sequence[str], elsewhere: Sequence[str]
+    project: docker.Project, found: Mapping[str, Network], here: Sequence[str], elsewhere: Sequence[str]
 ) -> Iterator[tuple[str, str, str]]:
     """The pairs of a service here and one elsewhere that share only bridges, with the key of one bridge."""
-    unspecified = {key: each for key, each in project.networks.items() if each.driver in _BRIDGE}
-    if not (here and elsewhere and unspecified):
-        return
     # Compose uses an existing network, such as an external one, whatever its driver.
-    names = [each.name for each in unspecified.values()]
-    drivers = {each.name: each.driver for each in docker.inspect("network", names, _Network)}
     bridges = {
         key
-        for key, each in unspecified.items()
-        if drivers.get(each.name) == "bridge" or (each.name not in drivers and not each.external)
+        for key, each in project.networks.items()
+        if each.driver in _BRIDGE
+        and (found[each.name].driver == "bridge" if each.name in found else not each.external)
     }
     for service in here:
         for other in elsewhere:
@@ -84,7 +88,7 @@ def _separated(
                 yield service, other, min(shared)
 
 
-def kept_bridges(project: docker.Project, services: Sequence[str]) -> list[str]:
+def kept_bridges(project: docker.Project, found: Mapping[str, Network], services: Sequence[str]) -> list[str]:
     """The names of these services' networks that have tulle's driver in the Compose file, but stay bridges.
 
     Compose notices a changed definition only by a hash, which it gives to networks since 2.31. It silently
@@ -92,8 +96,8 @@ def kept_bridges(project: docker.Project, services: Sequence[str]) -> list[str]:
     """
     used = {key for service in services for key in project.services[service].networks}
     names = [each.name for key, each in project.networks.items() if key in used and each.driver == DRIVER]
-    existing = docker.inspect("network", names, _Network)
-    return [each.name for each in existing if each.driver == "bridge" and _HASH not in (each.labels or {})]
+    kept = (found[name] for name in names if name in found)
+    return [each.name for each in kept if each.driver == "bridge" and CONFIG_HASH not in (each.labels or {})]
 
 
 def without_service_name(project: docker.Project, services: Sequence[str]) -> set[str]:

@@ -5,6 +5,7 @@ import shlex
 import subprocess
 import sys
 from collections.abc import Collection, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import NamedTuple
 
@@ -153,14 +154,19 @@ def up(session: Session, dry_run: bool, as_json: bool, words: tuple[str, ...]) -
     Compose's options, such as -f, -p, --profile, --build and --wait, and its exit status pass through.
     """
     arguments = Arguments.parse(words)
-    docker.require_local_engine()
-    if (read := _read_project(arguments)) is None:
-        return 1
-    project, selected = read
+    with ThreadPoolExecutor() as pool:  # Docker's commands take most of the time, so they overlap
+        is_local = pool.submit(docker.require_local_engine)
+        read = _read_project(arguments, pool)
+        is_local.result()
+        if read is None:
+            return 1
+        project, selected = read
+        specs = pool.submit(project.specs)
+        found = networks.existing(project)
     body = PlacementBody(
         project=project.name,
         directory=project_directory(arguments),
-        services=project.specs(),
+        services=specs.result(),
         named=arguments.services,
         preview=dry_run,
     )
@@ -168,13 +174,13 @@ def up(session: Session, dry_run: bool, as_json: bool, words: tuple[str, ...]) -
     plan = _only(selected, whole_plan)
     scaled_to_zero = [name for name in selected if project.services[name].is_scaled_to_zero]
     here = [each.service for each in plan.services if each.is_here and each.service not in scaled_to_zero]
-    if bridges := networks.kept_bridges(project, here):
+    if bridges := networks.kept_bridges(project, found, here):
         raise UserError(
             f"Compose would keep the old bridge {some_of(bridges)}, which other hosts cannot reach; first run"
             f" `{shlex.join([*arguments.compose(), 'down'])}`, which deletes the containers' files outside"
             " named volumes and bind mounts. Nothing was changed"
         )
-    if warnings := networks.check_bridges(project, whole_plan, here):
+    if warnings := networks.check_bridges(project, found, whole_plan, here):
         plan = msgspec.structs.replace(plan, warnings=[*plan.warnings, *warnings])
     commands = arguments.commands(here, _waiting_sidecars(project, here) if arguments.services else ())
     with text_output(as_json):
@@ -232,7 +238,7 @@ def _renaming(
     return [arguments.recreate(services), arguments.without(*_RECREATING).up(here)]
 
 
-def _read_project(arguments: Arguments) -> tuple[docker.Project, list[str]] | None:
+def _read_project(arguments: Arguments, pool: ThreadPoolExecutor) -> tuple[docker.Project, list[str]] | None:
     """The project, and the services that `up` would start. None if Compose has failed, and has said why."""
     config = [*arguments.compose(), "config", "--format", "json"]
     projects = []
@@ -240,8 +246,7 @@ def _read_project(arguments: Arguments) -> tuple[docker.Project, list[str]] | No
     # profiles that they enable. Only the read without names has the other services, which may share volumes
     # with them.
     selections = [[], arguments.services] if arguments.services else [[]]
-    for named in selections:
-        done = docker.run(*config, *named, check=False)
+    for done in pool.map(lambda named: docker.run(*config, *named, check=False), selections):
         if done.returncode:
             note(done.stderr.rstrip())
             return None
