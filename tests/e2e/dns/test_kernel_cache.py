@@ -1,5 +1,6 @@
 """The kernel repeats DNS answers: while they hold, and through restarts of the daemon."""
 
+import math
 import re
 import threading
 import time
@@ -14,7 +15,7 @@ import pytest
 from e2e.releases import released_host
 from lab import Container, Host, Lab, Mode, wait_until
 from lab.wait import SLOWNESS
-from tulle.host.containers.reannounce import PAUSES
+from tulle.host.containers.reannounce import PACE, PAUSES
 from tulle.host.dns.container_resolvers import DOCKER_RESOLVER
 from tulle.host.probes.packets import look_up
 
@@ -55,7 +56,8 @@ def wait_cached(host: Host, client: Container, name: str, addresses: set[IPv4Add
 def wait_for_last_announcement(host: Host) -> None:
     """A host announces a new container twice, and more often if it has just connected. After each time, other
     kernels wait for a heartbeat."""
-    time.sleep(sum(PAUSES) + 2.5)
+    # The daemon's event loop delays its timers to full seconds.
+    time.sleep(sum(math.ceil(pause + PACE) for pause in PAUSES) + 2.5)
     host.report()  # its daemon has had its turn
 
 
