@@ -23,7 +23,7 @@ OFFICE, PORT = BANNED, "-A INPUT -p tcp --dport 8080"
 PORTS = {Port("tcp", number): frozenset({Backend(BACKEND, 80)}) for number in (8080, 8081)}
 SET = f"nft 'table inet admin {{ set office {{ type ipv4_addr; elements = {{ {OFFICE} }}; }}; }}'; "
 PAIRS = (
-    "nft 'table inet admin { set pairs { type ipv4_addr . inet_service;"
+    "nft 'table inet admin { set pairs { type ipv4_addr . inet_service; flags interval;"
     f" elements = {{ {OFFICE} . 8080 }}; }}; }}'; "
 )
 
@@ -45,6 +45,7 @@ CLOSED = {
     "set_of_addresses": SET + nft("ip daddr != @office tcp dport 8080 drop"),
     **both("either_port", "-A INPUT -p tcp -m multiport --ports 22,8080 -j DROP"),
     "concatenation": nft("meta l4proto . th dport { tcp . 8080, udp . 8081 } drop"),
+    "after_update": SET + nft("meta l4proto tcp update @office { ip saddr } tcp dport { 443, 8080 } drop"),
     "concatenated_map": nft("iifname . tcp dport vmap { wire . 8080 : drop, wire . 8081 : accept }"),
     "list_of_interfaces": nft("policy drop; iifname tailscale0 tcp dport 8080 accept"),
     "list_for_ipv6": nft("policy drop; ip6 saddr 2001:db8::/32 tcp dport 8080 accept"),
@@ -72,6 +73,15 @@ OPEN = {
     "ban": nft(f"policy drop; ip saddr {OFFICE} tcp dport 8080 drop"),
     "banned_set": SET + nft("tcp dport 8080 ip saddr @office reject"),
     "banned_pairs": PAIRS + nft("ip saddr . tcp dport @pairs drop"),
+    "no_banned_pairs": PAIRS.replace(f"elements = {{ {OFFICE} . 8080 }};", "")
+    + nft("tcp dport 8080 ip saddr . tcp dport @pairs drop"),
+    "pair_for_everybody": PAIRS.replace(OFFICE, "0.0.0.0/0")
+    + nft("policy drop; ip saddr . tcp dport @pairs accept"),
+    "pair_with_wildcard": nft('policy drop; iifname . tcp dport { "wi*" . 8080 } accept'),
+    "banned_subnets": SET + nft("tcp dport 8080 ip saddr & 255.255.255.0 @office drop"),
+    "named_limit": "nft 'table inet admin { limit flood { rate over 10/second; }; }'; "
+    + nft("tcp dport 8080 limit name flood drop"),
+    **both("recent_ban", f"{PORT} -m recent --name bad --rcheck --seconds 600 -j DROP"),
     "allowed_services": nft("policy drop; meta l4proto . th dport { tcp . 8080, udp . 53 } accept"),
     "unknown_without_port": nft("meta mark 7 drop; fib daddr type broadcast drop"),
     "fail2ban": iptables("-N f2b", f"-A f2b -s {OFFICE} -j REJECT", "-A f2b -j RETURN", f"{PORT} -j f2b"),
@@ -156,6 +166,7 @@ UNKNOWN_DENIES = {
     "jump": nft("meta mark != 7 jump { tcp dport 8080 drop; }"),
     "negated_pairs": PAIRS + nft("tcp dport 8080 ip saddr . tcp dport != @pairs drop"),
     **both("address_type", f"{PORT} -m addrtype --dst-type LOCAL -j DROP"),
+    **both("port_knocking", f"{PORT} -m recent --name knocked ! --rcheck -j DROP"),
     **both("source_port", f"{PORT} --sport 1024:65535 -j DROP"),
 }
 

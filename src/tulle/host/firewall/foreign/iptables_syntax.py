@@ -65,17 +65,15 @@ def _split(text: str) -> list[str]:
 
 def _conditions(words: Sequence[str]) -> Iterator[Condition]:
     """The conditions in the words before a rule's target. ``UNKNOWN`` stands for what is not understood."""
-    # With these options, `-m recent` is part of a rate limit. Otherwise it looks clients up.
-    counts_connections = "--set" in words or "--hitcount" in words
-    is_limit = False  # the current word belongs to a match that limits a rate
+    whole: Condition | None = None  # the one condition of the current match, if its options do not matter
     for index, option in enumerate(words):
         arguments = words[index + 1 : index + 3]  # at most two are needed; they may belong to the next option
         match_name = arguments[0] if option == "-m" and arguments else None  # as "tcp" in `-m tcp`
         if match_name is not None:
-            is_limit = match_name in RATE_MATCHES or (match_name == "recent" and counts_connections)
-        if is_limit:  # yield one condition for the match, and skip its options
+            whole = _whole_match(match_name, words[index + 2 :])
+        if whole is not None:
             if option == "-m":
-                yield RATE_LIMIT
+                yield whole
             continue
         if not option.startswith("-"):  # an argument or "!", which is read with its option
             continue
@@ -90,6 +88,15 @@ def _conditions(words: Sequence[str]) -> Iterator[Condition]:
             yield _condition(option, arguments, negated=index > 0 and words[index - 1] == "!")
         except ValueError, IndexError:  # such as a netmask that is not a prefix
             yield UNKNOWN
+
+
+def _whole_match(name: str, rest: Sequence[str]) -> Condition | None:
+    """The condition for a rate limit or for ``-m recent``, which the words in ``rest`` follow."""
+    if name != "recent":
+        return RATE_LIMIT if name in RATE_MATCHES else None
+    if "--set" in rest or "--hitcount" in rest:
+        return RATE_LIMIT
+    return Condition(Field.CLIENT_LIST, negated="!" in rest[:1])  # it looks clients up
 
 
 def _condition(option: str, arguments: Sequence[str], negated: bool) -> Condition:

@@ -58,6 +58,7 @@ _VERDICT_REGISTER = 0  # a value of ``_LOOKUP_RESULT``
 _ELEMENT_DATA, _ELEMENT_FLAGS, _ELEMENT_KEY_END = 2, 3, 10  # of a member of a set or map
 _INTERVAL_END, _CATCH_ALL = 1, 2  # the values of ``_ELEMENT_FLAGS``
 _OBJECT_TYPE, _COUNTER_OBJECT = 1, 1  # an attribute of ``objref``, and its value for a named counter
+_LIMIT_OBJECTS = 4, 5  # its values for a named limit of packets, and of connections
 _LIMIT_FLAGS, _LIMIT_OVER = 5, 1  # an attribute of ``limit``, and its value for `limit rate over`
 _DYNSET_STATEMENTS = frozenset({7, 10})  # nested expressions, such as a rate limit, which can fail
 _FIB_RESULT, _FIB_FLAGS = 2, 3
@@ -115,6 +116,7 @@ _NETWORK_FIELDS = {
     "ipv6": {6: _Loaded(Field.PROTOCOL, 1), 8: _Loaded(Field.SOURCE, 16), 24: _Loaded(Field.DESTINATION, 16)},
 }
 _TRANSPORT_FIELDS = {2: _Loaded(Field.PORT, 2), 13: _Loaded(Field.TCP_FLAGS, 1)}
+_NO_PORT = Condition(Field.PORT)  # never true
 _IS_IPV6 = Condition(Field.FAMILY, ("ipv6",))
 
 
@@ -146,6 +148,7 @@ class Decoder(NamedTuple):
         for kind, data in rule.expressions:
             attrs = dict(attributes(data))
             if _is_action(kind, attrs):
+                begins_test |= kind == "dynset"  # the loads before it were its key
                 continue
             loaded = loads[0] if len(loads) == 1 else _OTHER
             # Only a rule's first concatenation is expanded, so that the rules cannot multiply.
@@ -171,7 +174,7 @@ class Decoder(NamedTuple):
                 rules = [build((*conditions, *key_test), *verdict_of(value)) for key_test, value in entries]
                 return rules or [build((UNKNOWN,), Verdict.NONE)]
             elif is_expanded:
-                alternatives = [key_test for key_test, _ in self._tuples(loads, attrs)] or [(UNKNOWN,)]
+                alternatives = [key_test for key_test, _ in self._tuples(loads, attrs)] or [(_NO_PORT,)]
             elif kind == "lookup":
                 conditions.append(self._lookup(loaded, attrs))
             elif kind in ("cmp", "range"):
@@ -189,7 +192,7 @@ class Decoder(NamedTuple):
         return self.kernel.members(self.family, self.table, text_of(lookup[_LOOKUP_SET]))
 
     def _tuples(self, loads: Sequence[_Loaded], lookup: Attributes) -> list[_Entry]:
-        """The members of a concatenation's set or map, each with a condition for every field.
+        """The members of a concatenation's set or map, with a condition for each field that they limit.
 
         The sources in a named set are not listed, because it may be a huge ban list. The members that differ
         only in their source then become one. The catch-all member `*` has no condition, and comes last.
@@ -201,10 +204,12 @@ class Decoder(NamedTuple):
             first = key_of(member)
             last = value_of(part_of(member, _ELEMENT_KEY_END)) or first
             for loaded, end in zip(loads, ends, strict=True) if first else ():
+                condition = _interval(loaded, first[loaded.offset : end], last[loaded.offset : end])
+                if condition.values == (range(1 << (8 * loaded.size)),):  # any value, such as 0.0.0.0/0
+                    continue
                 if is_named and loaded.field is Field.SOURCE:
-                    yield Condition(Field.CLIENT_LIST)
-                else:
-                    yield _interval(loaded, first[loaded.offset : end], last[loaded.offset : end])
+                    condition = Condition(Field.CLIENT_LIST)
+                yield condition
 
         found = ((tuple(key_test(each)), part_of(each, _ELEMENT_DATA)) for each in self._members(lookup))
         return sorted(dict.fromkeys(found), key=lambda entry: not entry[0])
@@ -212,8 +217,10 @@ class Decoder(NamedTuple):
     def _lookup(self, loaded: _Loaded, attrs: Attributes) -> Condition:
         """The condition for a lookup in a set, such as `tcp dport { 80, 443 }` or `ip saddr @banned`."""
         name, negated = text_of(attrs[_LOOKUP_SET]), number_of(attrs.get(_LOOKUP_INVERTED, b"")) == 1
-        if loaded.field in _WITHOUT_SETS or loaded.mask or _LOOKUP_RESULT in attrs:
+        if loaded.field in _WITHOUT_SETS or _LOOKUP_RESULT in attrs:
             return UNKNOWN
+        if loaded.mask:  # as in a ban list of /64 prefixes
+            return Condition(Field.CLIENT_LIST, negated=negated) if loaded.field is Field.SOURCE else UNKNOWN
         if loaded.field in _ADDRESSES and not name.startswith(_ANONYMOUS):
             # A named set may be a huge ban list, so ask the kernel about single addresses when needed.
             return Condition(loaded.field, (), negated, partial(self._has_member, name, loaded.size))
@@ -253,7 +260,8 @@ def _limit_or_unknown(kind: str, attrs: Attributes) -> Condition:
     # A rate limit selects no client or service, unless it matches the excess (`limit rate over`).
     if kind == "limit" and number_of(attrs[_LIMIT_FLAGS]) != _LIMIT_OVER:
         return UNSELECTIVE
-    return RATE_LIMIT if kind in _LIMITS else UNKNOWN
+    is_named_limit = kind == "objref" and number_of(attrs.get(_OBJECT_TYPE, b"")) in _LIMIT_OBJECTS
+    return RATE_LIMIT if kind in _LIMITS or is_named_limit else UNKNOWN
 
 
 def _load(kind: str, attrs: Attributes, is_ipv6: bool) -> _Loaded:
@@ -328,6 +336,8 @@ def _equality(loaded: _Loaded, operand: bytes, negated: bool = False) -> Conditi
 
 def _interval(loaded: _Loaded, first: bytes, last: bytes) -> Condition:
     """The condition for one field of a concatenation's member, which is padded to a multiple of 4 bytes."""
+    if loaded.field is Field.INCOMING and loaded.size != _INDEX_SIZE and first != last:
+        return _equality(loaded, first.rstrip(b"\0"))  # a wildcard, as in ``_entries``
     if loaded.field not in _NUMERIC:
         return _equality(loaded, first) if first == last else UNKNOWN
     start, end = (int.from_bytes(bound[: loaded.size]) for bound in (first, last))

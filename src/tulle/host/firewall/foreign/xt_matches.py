@@ -29,7 +29,7 @@ _STATE_ALIAS = 1 << 13  # a flag in the same word, which only says that the matc
 _STATES = {1: "invalid", 2: "established", 4: "related", 8: "new", 256: "untracked"}
 _NAT_STATES = 64 | 128  # SNAT and DNAT, which tulle cannot evaluate
 RATE_MATCHES = "limit", "hashlimit", "connlimit"
-_RECENT = struct.Struct("=IIB")  # seconds, hit count, action
+_RECENT = struct.Struct("=IIBB")  # seconds, hit count, action, whether it is negated
 _RECENT_SET = 2  # the action `--set`
 _IPSET_FLAGS, _IPSET_INVERT = 3, 1  # the offset of the flags in ``xt_set_info``, and one of them
 _IPRANGE_FLAGS, _IPRANGE_SOURCE, _IPRANGE_INVERT = 64, 1, 0x10  # likewise in ``xt_iprange_mtinfo``
@@ -61,8 +61,10 @@ def conditions(name: str, revision: int, info: bytes) -> Iterator[Condition]:
         yield Condition(Field.STATE, states, bool(inverted)) if is_known else UNKNOWN
     elif name == "rpfilter" and not info[0] & _RPFILTER_LOOSE:
         yield reverse_path(is_valid=not info[0] & _RPFILTER_INVERT, uses_mark=bool(info[0] & _RPFILTER_MARK))
-    elif name in RATE_MATCHES or (name == "recent" and _counts_connections(info)):
+    elif name in RATE_MATCHES:
         yield RATE_LIMIT
+    elif name == "recent":
+        yield _recent(info)
     elif name == "set" and revision > 0:  # revision 0 has another layout
         yield Condition(Field.CLIENT_LIST, negated=bool(info[_IPSET_FLAGS] & _IPSET_INVERT))
     elif (name, revision) == ("iprange", 1) and info[_IPRANGE_FLAGS] & ~_IPRANGE_INVERT == _IPRANGE_SOURCE:
@@ -71,10 +73,11 @@ def conditions(name: str, revision: int, info: bytes) -> Iterator[Condition]:
         yield UNKNOWN
 
 
-def _counts_connections(recent: bytes) -> bool:
-    """Whether ``-m recent`` is part of a rate limit. Otherwise it looks clients up, as for port knocking."""
-    _, hit_count, action = _RECENT.unpack_from(recent)
-    return bool(hit_count or action & _RECENT_SET)
+def _recent(info: bytes) -> Condition:
+    """``-m recent`` is part of a rate limit, or it looks clients up, as for a ban or for port knocking."""
+    _, hit_count, action, inverted = _RECENT.unpack_from(info)
+    is_limit = hit_count or action & _RECENT_SET
+    return RATE_LIMIT if is_limit else Condition(Field.CLIENT_LIST, negated=bool(inverted))
 
 
 def tcp_flags(matches_syn: bool, negated: bool) -> Condition:
