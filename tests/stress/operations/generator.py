@@ -191,7 +191,7 @@ class Generator:
     def _run(self, host: str, network: str) -> str:
         probabilities = {
             f"--network-alias {self._pick(ALIASES)}": 0.3,
-            f"-l tulle.allow=outside,{self._pick(CONTAINER_NAMES)},{self._pick(ALIASES)}:80": 0.3,
+            f"-l tulle.allow={self._pick(ALIASES)}:80,outside,{self._pick(CONTAINER_NAMES)}": 0.3,
             self._pick(["--rm", "--restart always"]): 0.6,
             "-p 80": 0.2,
         }
