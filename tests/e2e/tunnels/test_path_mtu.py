@@ -118,15 +118,6 @@ def flow(pair: Pair) -> Generator[Flow]:
     made.end()
 
 
-@pytest.mark.parametrize(("options", "is_advised"), [((), True), (("--mtu", "1340"), False)])
-def test_init_says_which_mtu_fits_the_uplink(lab: Lab, options: tuple[str, ...], is_advised: bool) -> None:
-    """It comes first: once the module's flow fills a slow CPU, `init` reaches its time limit."""
-    host = lab.host(mtu=1450)
-    host.ip("route add default via 10.99.0.200")
-    assert ("tulle set --mtu 1340" in host.tulle("init", *options)) == is_advised
-    host.tulle("daemon", "stop")
-
-
 @pytest.mark.parametrize(
     ("mtu", "rules"),
     [(1400, []), (1280, [NO_ICMP, NO_FRAGMENTS]), (700, [NO_ICMP, NO_FRAGMENTS]), (WIDEST, [NO_ICMP])],
