@@ -17,6 +17,7 @@ from tulle.resources.containers.compose_spec import MountSpec, ServiceSpec
 from tulle.resources.labels import HOSTS, PROJECT, REPLICATED
 from tulle.resources.port_forms import LABEL as PUBLISH
 
+PLUGIN = "docker", "compose"
 _PLACEMENT_LABELS = HOSTS, REPLICATED, PUBLISH
 """The labels that the daemon needs to decide where a service runs."""
 
@@ -66,7 +67,7 @@ def require_local_engine() -> None:
 def compose_command() -> tuple[str, ...]:
     """The command that runs Compose 2 or later. Compose 1, which Debian 12 has, cannot print JSON."""
     problem = "is missing"
-    for words in (("docker", "compose"), ("docker-compose",)):
+    for words in (PLUGIN, ("docker-compose",)):
         if shutil.which(words[0]) and not (done := run(*words, "version", "--short", check=False)).returncode:
             if not done.stdout.startswith("1."):
                 return words

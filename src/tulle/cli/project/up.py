@@ -53,11 +53,14 @@ class Arguments(NamedTuple):
     a tuple of its name, and its value if it has one. For example, ``web --build -f a.yaml`` gives::
 
         common=[("-f", "a.yaml")], options=[("--build",)], services=["web"]
+
+    ``program`` is the command that runs Compose.
     """
 
     common: list[tuple[str, ...]]
     options: list[tuple[str, ...]]
     services: list[str]
+    program: tuple[str, ...] = docker.PLUGIN
 
     @classmethod
     def parse(cls, words: Sequence[str]) -> Arguments:
@@ -86,7 +89,7 @@ class Arguments(NamedTuple):
 
     def compose(self) -> list[str]:
         """The start of a Compose command, up to its subcommand."""
-        return [*docker.compose_command(), *(word for option in self.common for word in _words(option))]
+        return [*self.program, *(word for option in self.common for word in _words(option))]
 
     def up(self, services: Sequence[str]) -> list[str]:
         """The Compose command that starts only these services. It omits ``--scale`` for other services,
@@ -156,11 +159,16 @@ def up(session: Session, dry_run: bool, as_json: bool, words: tuple[str, ...]) -
     arguments = Arguments.parse(words)
     with ThreadPoolExecutor() as pool:  # Docker's commands take most of the time, so they overlap
         is_local = pool.submit(docker.require_local_engine)
-        read = _read_project(arguments, pool)
+        configs = _configs(arguments, pool)
         is_local.result()
-        if read is None:
+        # Looking for Compose takes as long as running it, so that is done only after a failure.
+        if configs[0].returncode and (program := docker.compose_command()) != arguments.program:
+            arguments = arguments._replace(program=program)
+            configs = _configs(arguments, pool)
+        if failed := [each for each in configs if each.returncode]:
+            note(failed[0].stderr.rstrip())
             return 1
-        project, selected = read
+        project, selected = _read_project(arguments, [each.stdout for each in configs])
         specs = pool.submit(project.specs)
         found = networks.existing(project)
     body = PlacementBody(
@@ -238,19 +246,20 @@ def _renaming(
     return [arguments.recreate(services), arguments.without(*_RECREATING).up(here)]
 
 
-def _read_project(arguments: Arguments, pool: ThreadPoolExecutor) -> tuple[docker.Project, list[str]] | None:
-    """The project, and the services that `up` would start. None if Compose has failed, and has said why."""
+def _configs(arguments: Arguments, pool: ThreadPoolExecutor) -> list[subprocess.CompletedProcess[str]]:
+    """Run `compose config` for the whole project, and for the user's services if there are any.
+
+    Only the run with their names has the profiles that they enable. Only the run without names has the other
+    services, which may share volumes with them.
+    """
     config = [*arguments.compose(), "config", "--format", "json"]
-    projects = []
-    # If the user has specified services, read the project twice. Only the read with their names has the
-    # profiles that they enable. Only the read without names has the other services, which may share volumes
-    # with them.
     selections = [[], arguments.services] if arguments.services else [[]]
-    for done in pool.map(lambda named: docker.run(*config, *named, check=False), selections):
-        if done.returncode:
-            note(done.stderr.rstrip())
-            return None
-        projects.append(docker.Project.parse(done.stdout))
+    return list(pool.map(lambda named: docker.run(*config, *named, check=False), selections))
+
+
+def _read_project(arguments: Arguments, configs: Sequence[str]) -> tuple[docker.Project, list[str]]:
+    """The project, and the services that `up` would start. ``configs``: the outputs of ``_configs``."""
+    projects = list(map(docker.Project.parse, configs))
     whole, selected = projects[0], projects[-1]
     merged = docker.Project(
         name=whole.name,

@@ -18,9 +18,8 @@ from tulle.errors import UserError
         ("--scale web=3 --scale=db=2 --wait=true", "up -d --no-deps --scale web=3 --wait=true web"),
     ],
 )
-def test_the_command(typed: str, command: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(docker, "compose_command", lambda: ("compose",))
-    assert Arguments.parse(typed.split()).up(["web"]) == ["compose", *command.split()]
+def test_the_command(typed: str, command: str) -> None:
+    assert Arguments.parse(typed.split()).up(["web"]) == ["docker", "compose", *command.split()]
 
 
 @pytest.mark.parametrize("typed", ["-y", "-dy", "--yes=true", "-V", "--scale db=0", "-f -", "--profile"])
@@ -56,9 +55,6 @@ def test_the_projects_directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch)
         ("--force-recreate --always-recreate-deps web", ["--force-recreate --always-recreate-deps db web"]),
     ],
 )
-def test_dependencies_are_not_recreated_by_force(
-    typed: str, endings: list[str], monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(docker, "compose_command", lambda: ("compose",))
+def test_dependencies_are_not_recreated_by_force(typed: str, endings: list[str]) -> None:
     commands = Arguments.parse(typed.split()).commands(["db", "web"])
-    assert commands == [f"compose up -d --no-deps {ending}".split() for ending in endings]
+    assert commands == [f"docker compose up -d --no-deps {ending}".split() for ending in endings]
