@@ -135,7 +135,8 @@ def test_the_source_runs_again_after_an_interrupted_stop_or_a_failed_start(lab: 
     shop.write(SERVICES | {"db": db})
     shop.up(first)
     started = first.inspect("shop-db-1")["State"]["StartedAt"]
-    during_stop = "(until [ -e files/uploads/stopping ]; do sleep 0.1; done; kill -TERM $PPID) &"
+    signals = "kill -TERM $PPID; sleep 1; kill -HUP $PPID"  # the second arrives during the recovery
+    during_stop = f"(until [ -e files/uploads/stopping ]; do sleep 0.1; done; {signals}) &"
     assert "interrupted. h1 still owns the data" in shop.move(first, second, "stop", during_stop).stderr
     assert first.inspect("shop-db-1")["State"]["StartedAt"] != started  # or Docker would still be stopping it
     shop.assert_complete(first)
